@@ -99,12 +99,12 @@ fn objects(past: &Past, backup: Uuid) -> [BTreeSet<PathBuf>; 2] {
     for node in past.cluster.ids() {
         let key = layout::part(backup, NodeId(node));
         let Some(object) = past.bucket.object(&format!("{}/{key}", past.id)) else { continue };
-        let (part, sections) = Part::decode_with(&key, &object).unwrap();
+        let part = Part::decode(&key, &object).unwrap();
         for file in &part.files {
-            let is_index = sections.index_files.contains_key(&file.meta.id);
+            let is_index = part.sections.index_files.contains_key(&file.meta.id);
             objects[usize::from(is_index)].extend(past.bucket.objects(&file.key()));
         }
-        assert_eq!(3 * sections.index_files.len(), 2 * part.files.len(), "borrowed SSTables have index files too");
+        assert_eq!(3 * part.sections.index_files.len(), 2 * part.files.len(), "borrowed SSTables have index files too");
     }
     objects
 }

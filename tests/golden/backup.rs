@@ -6,7 +6,6 @@ use bytes::Bytes;
 use trefoil_backup::objects::checkpoints::{checkpoint_id, is_checkpoint_id};
 use trefoil_backup::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
 use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::writer::WriterRecord;
 use trefoil_backup::objects::{
     Absent, Condemned, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Phase,
@@ -70,6 +69,7 @@ pub fn part() -> Part {
         files: vec![file(1, None), file(2, Some(0x0102_0304))],
         received: ReceivedSets::from([((KeyspaceId(1), Vnode(5)), set)]),
         state: Bytes::from_static(b"a state"),
+        sections: Default::default(),
     }
 }
 
@@ -136,7 +136,7 @@ fn intent() -> Intent {
 
 #[test]
 fn objects_of_a_backup_are_kept() {
-    let part_kept = golden("backup-part", &part().encode());
+    let part_kept = kept("backup-part", &[]);
     assert_eq!(Part::decode(&part().key(), &part_kept).expect("a part"), part());
     let manifest_kept = golden("backup-manifest", &manifest().encode());
     assert_eq!(Manifest::decode(&manifest().key(), &manifest_kept).expect("a manifest"), manifest());
@@ -150,12 +150,13 @@ fn objects_of_a_backup_are_kept() {
 
 #[test]
 fn a_part_with_token_bounds_is_kept_and_its_damage_is_detected() {
-    let (key, mut sections) = (part().key(), PartSections::default());
-    let empty = part().encode_with(&sections);
-    assert_eq!(Part::decode_with(&key, &empty).expect("a part"), (part(), sections.clone()));
-    sections.token_bounds.insert(Uuid::from_u128(1), (Token(-5), Token(i64::MAX)));
-    let bytes = golden("v3/backup-part-2", &part().encode_with(&sections));
-    assert_eq!(Part::decode_with(&key, &bytes).expect("a part"), (part(), sections.clone()));
+    let mut part = part();
+    let key = part.key();
+    let empty = part.encode();
+    assert_eq!(Part::decode(&key, &empty).expect("a part"), part);
+    part.sections.token_bounds.insert(Uuid::from_u128(1), (Token(-5), Token(i64::MAX)));
+    let bytes = golden("v3/backup-part-2", &part.encode());
+    assert_eq!(Part::decode(&key, &bytes).expect("a part"), part);
     // Released prune commands refuse this version. They would count checkpoints as backups.
     assert_eq!((empty[8], bytes[8]), (2, 2));
     for at in 0..bytes.len() {
@@ -164,8 +165,8 @@ fn a_part_with_token_bounds_is_kept_and_its_damage_is_detected() {
         assert!(Part::decode(&key, &flipped.into()).is_err(), "byte {at}");
         assert!(Part::decode(&key, &bytes.slice(..at)).is_err(), "cut to {at} bytes");
     }
-    sections.token_bounds.insert(Uuid::from_u128(2), (Token(1), Token(0)));
-    assert!(Part::decode(&key, &part().encode_with(&sections)).is_err());
+    part.sections.token_bounds.insert(Uuid::from_u128(2), (Token(1), Token(0)));
+    assert!(Part::decode(&key, &part.encode()).is_err());
 }
 
 #[test]
@@ -177,8 +178,7 @@ fn the_id_of_a_checkpoint_is_kept() {
 
 #[test]
 fn a_piece_of_a_log_is_kept() {
-    // Another release of the compressor may find other bytes; what it once found must stay readable.
-    let bytes = kept("backup-piece-2", &piece().encode());
+    let bytes = kept("backup-piece-2", &[]);
     let found = Piece::decode(&piece().head.key(), &bytes).expect("a piece");
     assert_eq!(found.head, piece().head);
     assert_eq!(records(&found), records(&piece()));
@@ -194,19 +194,17 @@ fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
     };
     let logged: Vec<Logged> = (1..=100).map(logged).collect();
     let bits = VnodeBits::new(4).expect("few");
-    let old = Piece::new(piece().head, &logged, bits);
-    let new = Piece::with_zstd(piece().head, &logged, bits);
-    assert!(new.bytes() < old.bytes() / 2, "{} of {}", new.bytes(), old.bytes());
+    let new = Piece::new(piece().head, &logged, bits);
 
     let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
     for (sample, written, expected) in [
         ("v4/backup-piece-4", new.clone(), None),
-        ("v4/backup-piece-4-checkpoint", new.with_checkpoint(&checkpoint), Some(checkpoint)),
+        ("v4/backup-piece-4-checkpoint", new.clone().with_checkpoint(&checkpoint), Some(checkpoint)),
     ] {
         for bytes in [written.encode(), kept(sample, &written.encode())] {
             assert_eq!(bytes[8], 4);
-            let found = Piece::decode(&old.head.key(), &bytes).expect("a piece");
-            assert_eq!((&found.head, records(&found)), (&old.head, records(&old)));
+            let found = Piece::decode(&new.head.key(), &bytes).expect("a piece");
+            assert_eq!((&found.head, &records(&found)), (&new.head, &logged));
             assert_eq!(found.checkpoint().expect("intact"), expected);
         }
     }
@@ -217,7 +215,7 @@ fn a_piece_with_a_checkpoint_of_batches_is_kept_and_its_damage_is_detected() {
     let clustering = ClusteringKey::from_bytes(Bytes::from_static(&[0x38])).expect("a key");
     let entry = BatchEntry { table: TABLE, clustering, stamp: after(1), value: Bytes::from_static(b"parts") };
     let (checkpoint, key) = (BatchCheckpoint { valid_from: after(7), entries: vec![entry] }, piece().head.key());
-    let bytes = kept("v3/backup-piece-3", &piece().with_checkpoint(&checkpoint).encode());
+    let bytes = kept("v3/backup-piece-3", &[]);
     let found = Piece::decode(&key, &bytes).expect("a piece");
     assert_eq!((&found.head, records(&found)), (&piece().head, records(&piece())));
     assert_eq!(found.checkpoint().expect("intact"), Some(checkpoint));
@@ -246,8 +244,10 @@ fn a_piece_with_deltas_of_states_is_kept_and_its_damage_is_detected() {
 
     let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
     let with_checkpoint = old.clone().with_checkpoint(&checkpoint).with_state_deltas().encode();
-    let sample = golden("v7/backup-piece-5", &new);
-    for (bytes, expected) in [(&sample, None), (&with_checkpoint, Some(checkpoint))] {
+    // The sample's records are in lz4 blocks, so only its head is written anew.
+    let sample = kept("v7/backup-piece-5", &[]);
+    assert_eq!(Piece::decode(&key, &sample).expect("a piece").encode(), sample);
+    for (bytes, expected) in [(&sample, None), (&new, None), (&with_checkpoint, Some(checkpoint))] {
         assert_eq!(bytes[8], 5);
         let found = Piece::decode(&key, bytes).expect("a piece");
         assert!(found.head == old.head && records(&found) == records(&old));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_backup::objects::Part;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
@@ -139,20 +138,20 @@ fn an_index_file_is_written_and_read_as_it_always_was() {
 
 #[test]
 fn a_part_that_lists_an_index_file() {
-    let (mut part, mut sections) = (crate::backup::part(), PartSections::default());
+    let mut part = crate::backup::part();
     let mut index = part.files[0].clone();
     (index.meta.id, index.meta.table) = (Uuid::from_u128(0xf0), TableId(Uuid::from_u128(0xb1)));
     let (key, id) = (part.key(), index.meta.id);
     part.files.push(index);
-    assert!(Part::decode(&key, &part.encode_with(&sections)).is_err(), "the file belongs to no table");
+    assert!(Part::decode(&key, &part.encode()).is_err(), "the file belongs to no table");
     for no_sstable in [id, Uuid::from_u128(0xee)] {
-        sections.index_files.insert(id, no_sstable);
-        assert!(Part::decode(&key, &part.encode_with(&sections)).is_err());
+        part.sections.index_files.insert(id, no_sstable);
+        assert!(Part::decode(&key, &part.encode()).is_err());
     }
 
-    sections.index_files.insert(id, part.files[0].meta.id);
-    let file = golden("v4/backup-part-index-files", &part.encode_with(&sections));
-    assert_eq!(Part::decode_with(&key, &file).expect("a part"), (part, sections));
+    part.sections.index_files.insert(id, part.files[0].meta.id);
+    let file = golden("v4/backup-part-index-files", &part.encode());
+    assert_eq!(Part::decode(&key, &file).expect("a part"), part);
     for at in 0..file.len() {
         let mut flipped = file.to_vec();
         flipped[at] ^= 1;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil_backup::objects::Part;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::objects::sharing::{Sharing, Watermarks};
 use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil_meta::ring::Zone;
@@ -25,9 +24,11 @@ fn a_part_that_shares_sstables() {
         suppliers: BTreeMap::from([(Uuid::from_u128(2), NodeId(1))]),
         snapshot_position: Position { segment: 13, offset: 20 },
     };
-    let sections = PartSections { sharing, ..PartSections::default() };
-    let (key, file) = (part().key(), golden("v3/backup-part-sharing", &part().encode_with(&sections)));
-    assert_eq!(Part::decode_with(&key, &file).expect("a part"), (part(), sections));
+    let mut part = part();
+    part.sections.sharing = sharing;
+    let key = part.key();
+    let file = golden("v3/backup-part-sharing", &part.encode());
+    assert_eq!(Part::decode(&key, &file).expect("a part"), part);
     // Both releases read only version 1, and their prunes stop at an unreadable part before they change anything.
     assert_eq!(file[8..12], 2_u32.to_le_bytes());
     for at in 0..file.len() {

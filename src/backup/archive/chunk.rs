@@ -114,7 +114,7 @@ impl NextChunk {
             states: self.states,
         };
 
-        let piece = Piece::with_zstd(head, &self.range.records, identity.vnode_bits);
+        let piece = Piece::new(head, &self.range.records, identity.vnode_bits);
         let piece = match &self.checkpoint {
             Some(checkpoint) => piece.with_checkpoint(checkpoint),
             None => piece,

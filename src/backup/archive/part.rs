@@ -37,5 +37,6 @@ pub fn part_of(
         files: snapshot.files.iter().map(|meta| StoredFile { meta: meta.clone(), suffix: suffix(meta) }).collect(),
         received: snapshot.received.clone(),
         state: state.encode().into(),
+        sections: Default::default(),
     }
 }

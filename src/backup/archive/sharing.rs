@@ -125,7 +125,7 @@ impl Mark {
         &self,
         (snapshot, state): (&Snapshot, &ClusterState),
         (before, purged): (Vec<(Slice, Stamp)>, impl Fn(Slice) -> Stamp),
-        parts: &[(Part, PartSections)],
+        parts: &[Part],
         sections: &mut PartSections,
     ) -> Result<Share> {
         let mut sharing = Sharing::default();
@@ -136,8 +136,8 @@ impl Mark {
             }
         }
 
-        for (part, offered) in parts {
-            self.borrow(state, (part, &offered.sharing), &mut sharing)?;
+        for part in parts {
+            self.borrow(state, part, &mut sharing)?;
         }
 
         let mut own = snapshot.clone();
@@ -153,13 +153,14 @@ impl Mark {
             };
 
             sharing.own_tables.extend(unsteady_tables(&self.state).into_iter().chain(unsteady_tables(state)));
-            for (part, _) in parts {
+            for part in parts {
                 let is_listed = |id: &TableId| part.tables.binary_search_by_key(id, |table| table.id).is_ok();
                 sharing.own_tables.extend(keyspaces.keys().filter(|id| lends(part, id) && !is_listed(id)));
             }
             sharing.own_tables.retain(|table| !table.is_internal());
 
-            for (part, offered) in parts {
+            for part in parts {
+                let offered = &part.sections;
                 for file in part.files.iter().filter(|file| lends(part, &file.meta.table)) {
                     let SstableMeta { id, table, stamps, .. } = file.meta;
                     let is_own = table.is_internal() || sharing.own_tables.contains(&table);
@@ -189,7 +190,7 @@ impl Mark {
     }
 
     /// Borrows the vnodes of which a supplier's part has everything before the mark.
-    fn borrow(&self, state: &ClusterState, (part, offered): (&Part, &Sharing), sharing: &mut Sharing) -> Result<()> {
+    fn borrow(&self, state: &ClusterState, part: &Part, sharing: &mut Sharing) -> Result<()> {
         let theirs = ClusterState::decode(part.state.clone())?;
         sharing.own_tables.extend(unsteady_tables(&theirs));
         // The supplier's upload may have outlasted a whole restore, undo or suspension, which neither state shows.
@@ -199,7 +200,7 @@ impl Mark {
         };
         sharing.own_tables.extend(state.stored_tables().map(|table| table.id).filter(has_changed));
 
-        for (slice, watermarks) in &offered.supplied {
+        for (slice, watermarks) in &part.sections.sharing.supplied {
             let is_unmoved = self.has_same_placement(state, slice.1) && self.has_same_placement(&theirs, slice.1);
             if self.borrows.get(slice) == Some(&part.node) && is_unmoved && watermarks.reconciled >= self.stamp {
                 sharing.borrowed.insert(*slice, (part.node, *watermarks));

@@ -68,6 +68,7 @@ fn archive(history: &History, records: &[CheckedRecord], told: Stamp) -> (BTreeM
         files: Vec::new(),
         received: ReceivedSets::new(),
         state: Bytes::new(),
+        sections: Default::default(),
     };
     (BTreeMap::from([(NODE, Source { part, pieces: vec![piece.head.clone()], names: ReceivedSets::new() })]), piece)
 }
@@ -82,7 +83,6 @@ fn findings() -> Findings {
         unreached: BTreeSet::new(),
         state_chunk: None,
         log_sizes: BTreeMap::new(),
-        sections: BTreeMap::new(),
         files_only: BTreeSet::new(),
         lean_runs: BTreeMap::new(),
         undone: BTreeSet::new(),

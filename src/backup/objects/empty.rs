@@ -48,6 +48,7 @@ pub fn empty_part(first: &PieceHead) -> Result<Option<Part>> {
         files: Vec::new(),
         received: ReceivedSets::new(),
         state: state.encode().into(),
+        sections: Default::default(),
     }))
 }
 

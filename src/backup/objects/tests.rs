@@ -106,6 +106,7 @@ fn part() -> Part {
         files: vec![StoredFile { meta, suffix: Some(0x1234) }],
         received: sets(3),
         state: Bytes::from_static(b"state"),
+        sections: Default::default(),
     }
 }
 

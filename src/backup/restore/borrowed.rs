@@ -7,15 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil_model::cold::ColdSort;
 use trefoil_model::{NodeId, TableId};
 use trefoil_storage::commitlog::Logged;
 use trefoil_storage::received::{ReceivedSets, Slice};
-use uuid::Uuid;
 
 use super::point_in_time::{PointInTime, Source};
+use crate::objects::Part;
 use crate::objects::objects::sections::PartSections;
 use crate::objects::objects::sharing::Watermarks;
-use crate::objects::{Part, StoredFile};
 
 impl PointInTime<'_> {
     /// The nodes that wrote the SSTables of these `copies` of a vnode of `table`, or of its ordinary tables.
@@ -33,42 +33,42 @@ impl PointInTime<'_> {
     }
 
     pub(super) fn supplier(&self, node: NodeId, slice: Slice, table: Option<TableId>) -> Option<(NodeId, Watermarks)> {
-        self.findings.sections.get(&node)?.sharing.supplier(slice, table)
+        self.sources.get(&node)?.part.sections.sharing.supplier(slice, table)
     }
 }
 
 /// Leaves every source with only its own SSTables and their log position. A supplier that is not a source, for example
 /// because it died during the backup, is added as a source without a log. Returns the suppliers that were added.
-pub(super) fn separate(
-    sources: &mut BTreeMap<NodeId, Source>,
-    sections: &mut BTreeMap<NodeId, PartSections>,
-) -> BTreeSet<NodeId> {
+pub(super) fn separate(sources: &mut BTreeMap<NodeId, Source>) -> BTreeSet<NodeId> {
     let listed: BTreeSet<NodeId> = sources.keys().copied().collect();
-    let mut unlisted: BTreeMap<NodeId, (Part, BTreeMap<Uuid, StoredFile>, PartSections)> = BTreeMap::new();
+    let mut unlisted: BTreeMap<NodeId, Part> = BTreeMap::new();
 
-    for (node, source) in sources.iter_mut() {
-        let Some(own) = sections.get(node).filter(|own| !own.sharing.borrowed.is_empty()) else { continue };
-        source.part.position = own.sharing.snapshot_position;
-        for file in std::mem::take(&mut source.part.files) {
-            match own.sharing.suppliers.get(&file.meta.id) {
-                None => source.part.files.push(file),
+    for Source { part, .. } in sources.values_mut().filter(|source| !source.part.sections.sharing.borrowed.is_empty()) {
+        part.position = part.sections.sharing.snapshot_position;
+        for file in std::mem::take(&mut part.files) {
+            match part.sections.sharing.suppliers.get(&file.meta.id) {
+                None => part.files.push(file),
                 Some(supplier) if listed.contains(supplier) => {}
                 Some(supplier) => {
-                    let (_, files, bounds) = unlisted
-                        .entry(*supplier)
-                        .or_insert_with(|| (source.part.clone(), BTreeMap::new(), PartSections::default()));
-                    bounds.token_bounds.extend(own.token_bounds.get_key_value(&file.meta.id));
-                    files.insert(file.meta.id, file);
+                    let supplied = unlisted.entry(*supplier).or_insert_with(|| Part {
+                        node: *supplier,
+                        files: Vec::new(),
+                        received: ReceivedSets::new(),
+                        sections: PartSections::default(),
+                        ..part.clone()
+                    });
+                    supplied.sections.token_bounds.extend(part.sections.token_bounds.get_key_value(&file.meta.id));
+                    supplied.files.push(file);
                 }
             }
         }
     }
 
     let nodes = unlisted.keys().copied().collect();
-    for (node, (like, files, bounds)) in unlisted {
-        let part = Part { node, files: files.into_values().collect(), received: ReceivedSets::new(), ..like };
+    for (node, mut part) in unlisted {
+        part.files.cold_sort_by_key(|file| file.meta.id);
+        part.files.dedup_by_key(|file| file.meta.id);
         sources.insert(node, Source { part, pieces: Vec::new(), names: ReceivedSets::new() });
-        sections.insert(node, bounds);
     }
     nodes
 }

@@ -68,7 +68,7 @@ impl TableCopies {
         let keyspace = self.keyspace;
         let logs = self.logs.clone();
         let ordinary = self.ordinary.clone();
-        let mut sections = point.findings.sections.values();
+        let mut sections = point.sources.values().map(|source| &source.part.sections);
         let is_own = table.is_internal() || sections.any(|sections| sections.sharing.own_tables.contains(&table));
         let by_vnode = if is_own { file_sources(point, &logs, keyspace, Some(table)) } else { ordinary.clone() };
         TableCopies { keyspace, table, bits: self.bits, logs, by_vnode, ordinary }

@@ -27,7 +27,6 @@ use super::forecast::LogSize;
 use super::origins::Loads;
 use super::replay::has_records_through;
 use crate::objects::objects::log_summary::LogSummary;
-use crate::objects::objects::sections::PartSections;
 use crate::objects::{
     ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt,
 };
@@ -81,8 +80,6 @@ impl Span {
 pub struct LogTail {
     /// The part.
     pub part: Part,
-    /// Its sections; empty unless the caller sets them.
-    pub sections: PartSections,
     /// The headers of its chunks, without a gap; only the last few if the tail is summarized. Their mutation IDs and
     /// states have been taken out.
     pub pieces: Vec<PieceHead>,
@@ -118,7 +115,6 @@ impl LogTail {
     pub fn new(part: Part) -> Result<LogTail, Undecodable> {
         let state = decoded(&part.key(), ClusterState::decode(part.state.clone()))?;
         Ok(LogTail {
-            sections: PartSections::default(),
             pieces: Vec::new(),
             names: part.received.clone(),
             states: States {
@@ -145,9 +141,9 @@ impl LogTail {
     /// Drops everything that only loading needs, here and in later chunks. Every judgement stays the same.
     pub fn summarize(&mut self) {
         self.is_summarized = true;
-        self.sections.token_bounds.clear();
-        self.sections.index_files.clear();
-        self.sections.sharing.suppliers.clear();
+        self.part.sections.token_bounds.clear();
+        self.part.sections.index_files.clear();
+        self.part.sections.sharing.suppliers.clear();
         (self.part.tables, self.part.files) = (Vec::new(), Vec::new());
         (self.part.received, self.part.state) = (ReceivedSets::new(), Bytes::new());
     }

@@ -11,7 +11,6 @@ use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
 use super::forecast::LogSize;
 use super::origins::Loads;
-use crate::objects::objects::sections::PartSections;
 use crate::objects::{Coverage, Covered, KeyspaceReach, Manifest, Part, PieceHead, StoredFile, covering};
 
 /// The version of the choice that `PointInTime::copies` makes. A task must not resume under another one.
@@ -72,8 +71,6 @@ pub struct Findings {
     pub state_chunk: Option<(NodeId, u64)>,
     /// The size of each source's log tail, also if it is summarized.
     pub log_sizes: BTreeMap<NodeId, LogSize>,
-    /// The sections of each source's part.
-    pub sections: BTreeMap<NodeId, PartSections>,
     /// The sources that are no copy themselves, and only have the SSTables that others borrow.
     pub files_only: BTreeSet<NodeId>,
     /// The numbers of the chunks to replay from each lean source. Empty unless the sources are lean.
@@ -173,7 +170,7 @@ impl<'a> PointInTime<'a> {
 
     /// Whether a file of `node` may hold a token of `range`. Parts from before level 3 rule out none.
     pub fn may_overlap(&self, node: NodeId, file: &StoredFile, range: TokenRange) -> bool {
-        self.findings.sections.get(&node).is_none_or(|sections| sections.may_overlap(file.meta.id, range))
+        self.sources.get(&node).is_none_or(|source| source.part.sections.may_overlap(file.meta.id, range))
     }
 
     /// The most files of a table whose token bounds touch one vnode, over all sources.
@@ -181,7 +178,7 @@ impl<'a> PointInTime<'a> {
         let bits = self.state.ring().vnode_bits();
         let mut edges: Vec<(u32, isize)> = Vec::new();
         for (node, file) in self.files_of(table) {
-            let bounds = self.findings.sections.get(&node).and_then(|it| it.token_bounds.get(&file.meta.id));
+            let bounds = self.sources.get(&node).and_then(|it| it.part.sections.token_bounds.get(&file.meta.id));
             let (first, last) = bounds.map_or((0, bits.count() - 1), |it| (bits.vnode(it.0).0, bits.vnode(it.1).0));
             edges.extend([(first, 1), (last + 1, -1)]);
         }

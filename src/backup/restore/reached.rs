@@ -107,12 +107,11 @@ impl Reached {
 
         let undone = logs.iter().flat_map(|log| &log.states.undone).copied().collect();
         let log_sizes = logs.iter().map(|log| (log.part.node, log.size)).collect_map();
-        let mut sections = logs.iter_mut().map(|log| (log.part.node, std::mem::take(&mut log.sections))).collect_map();
         let lean_runs = logs.iter_mut().filter_map(|log| Some((log.part.node, log.lean_runs.take()?))).collect_map();
 
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         let mut sources = logs.into_iter().map(source).collect_map();
-        let files_only = separate(&mut sources, &mut sections);
+        let files_only = separate(&mut sources);
 
         let findings = Findings {
             coverage,
@@ -123,7 +122,6 @@ impl Reached {
             unreached,
             state_chunk,
             log_sizes,
-            sections,
             files_only,
             lean_runs,
         };

@@ -42,13 +42,18 @@ impl Repository {
 
     /// The SSTables that a part lists, borrowed ones included.
     pub(super) async fn files_of_part(&self, manifest: &Manifest, listed: &ListedPart) -> Result<Vec<BackupFile>> {
-        let (part, sections) = self.part_with_sections(manifest.backup, listed).await?;
+        let part = self.part(manifest.backup, listed).await?;
         let files = part.files.iter().map(|file| BackupFile {
             key: file.key(),
             bytes: file.meta.bytes,
-            node: sections.sharing.suppliers.get(&file.meta.id).copied().unwrap_or(part.node),
+            node: part.sections.sharing.suppliers.get(&file.meta.id).copied().unwrap_or(part.node),
             table: file.meta.table,
-            tokens: sections.token_bounds.get(&file.meta.id).copied().unwrap_or((Token(i64::MIN), Token(i64::MAX))),
+            tokens: part
+                .sections
+                .token_bounds
+                .get(&file.meta.id)
+                .copied()
+                .unwrap_or((Token(i64::MIN), Token(i64::MAX))),
         });
         Ok(files.collect())
     }

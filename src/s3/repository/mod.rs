@@ -78,7 +78,6 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
 pub use trefoil_backup::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use trefoil_meta::metadata::Removed;
@@ -225,12 +224,8 @@ impl Repository {
     }
 
     async fn part(&self, backup: Uuid, listed: &ListedPart) -> Result<Part> {
-        Ok(self.part_with_sections(backup, listed).await?.0)
-    }
-
-    async fn part_with_sections(&self, backup: Uuid, listed: &ListedPart) -> Result<(Part, PartSections)> {
         if backup == EMPTY_BACKUP {
-            return Ok((self.empty_part(listed.node).await?, PartSections::default()));
+            return self.empty_part(listed.node).await;
         }
 
         let key = layout::part(backup, listed.node);
@@ -239,9 +234,9 @@ impl Repository {
             return Err(damaged(&key, "the part does not match the manifest"));
         }
 
-        let (part, sections) = decoded(&key, Part::decode_with(&key, &bytes))?;
+        let part = decoded(&key, Part::decode(&key, &bytes))?;
         self.check_own_cluster(&key, part.cluster)?;
-        Ok((part, sections))
+        Ok(part)
     }
 
     /// Lists the numbers of a node's log chunks from `first` on, in ascending order.

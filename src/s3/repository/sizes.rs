@@ -90,9 +90,9 @@ impl Repository {
 
     /// The SSTables of a part, without those that it borrows from another part of the manifest.
     pub(super) async fn unshared_files(&self, manifest: &Manifest, listed: &ListedPart) -> Result<Vec<StoredFile>> {
-        let (mut part, sections) = self.part_with_sections(manifest.backup, listed).await?;
+        let mut part = self.part(manifest.backup, listed).await?;
         let nodes: BTreeSet<NodeId> = manifest.parts.iter().map(|part| part.node).collect();
-        let suppliers = sections.sharing.suppliers;
+        let suppliers = &part.sections.sharing.suppliers;
         part.files.retain(|file| suppliers.get(&file.meta.id).is_none_or(|supplier| !nodes.contains(supplier)));
         Ok(part.files)
     }

@@ -135,6 +135,7 @@ impl History {
             files,
             received: ReceivedSets::new(),
             state: self.state.encode().into(),
+            sections: Default::default(),
         }
     }
 

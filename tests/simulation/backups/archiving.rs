@@ -185,14 +185,11 @@ impl Node {
             .map_or(end.number + 1, |head| head.number);
         let mut part = part_of((identity, backup), (&snapshot, &state), first_piece, |_| None, self.stamp(sim));
         sim.note(|| format!("{} makes a part at {:?}, from chunk {first_piece}", identity.node, part.position));
-        let object = match shared {
-            Some((share, sections)) => {
-                share.complete(&mut part);
-                part.encode_with(&sections)
-            }
-            None => part.encode(),
-        };
-        sim.backups.bucket.create(key, object);
+        if let Some((share, sections)) = shared {
+            share.complete(&mut part);
+            part.sections = sections;
+        }
+        sim.backups.bucket.create(key, part.encode());
         Ok(())
     }
 }

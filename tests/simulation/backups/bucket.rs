@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, Piece, PieceHead, StoredFile, layout};
 use trefoil_model::NodeId;
 use trefoil_storage::sstable::{BlockCache, Sstable};
@@ -26,12 +25,8 @@ impl Bucket {
     }
 
     pub fn part(&self, backup: Uuid, node: NodeId) -> Option<Part> {
-        Some(self.part_with(backup, node)?.0)
-    }
-
-    pub fn part_with(&self, backup: Uuid, node: NodeId) -> Option<(Part, PartSections)> {
         let key = layout::part(backup, node);
-        Some(Part::decode_with(&key, self.objects.get(&key)?).unwrap())
+        Some(Part::decode(&key, self.objects.get(&key)?).unwrap())
     }
 
     pub fn piece(&self, node: NodeId, number: u64) -> Piece {

@@ -142,9 +142,8 @@ impl Backups {
     ) -> Reached {
         let manifest = self.complete[backup].clone();
         let log = |node: NodeId| {
-            let (part, sections) = self.bucket.part_with(manifest.backup, node).unwrap();
+            let part = self.bucket.part(manifest.backup, node).unwrap();
             let mut log = LogTail::new(part).unwrap();
-            log.sections = sections;
             let last = last.map_or(u64::MAX, |last| last[&node]);
             while log.is_open() {
                 let heads = self.bucket.heads(node, log.next()).take_while(|head| head.number <= last);

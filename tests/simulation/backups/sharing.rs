@@ -53,7 +53,7 @@ pub(super) fn share(
 ) -> Result<(Share, PartSections)> {
     let (backup, mark) = process.archiver.as_ref().unwrap().mark.as_ref().unwrap();
     let suppliers = mark.suppliers();
-    let parts: Vec<_> = suppliers.iter().filter_map(|node| sim.backups.bucket.part_with(*backup, *node)).collect();
+    let parts: Vec<_> = suppliers.iter().filter_map(|node| sim.backups.bucket.part(*backup, *node)).collect();
     let mut sections = PartSections { token_bounds: process.store.token_bounds(), ..PartSections::default() };
     let before = mark.before_snapshot(|slice| process.exchange.reconciled(slice));
     let share =

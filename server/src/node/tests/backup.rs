@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 
 use tokio::time::timeout;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Index, Manifest, Part, Phase, Piece, layout};
 use trefoil_model::Stamp;
 use trefoil_s3::{Call, Fault, Faulty, Memory, ObjectStore};
@@ -401,7 +400,7 @@ async fn a_backup_waits_goes_on_and_is_given_up_without_the_right_to_delete() {
 }
 
 /// Writes until a checkpoint is complete that began after `after`, and returns it with its parts.
-async fn next_checkpoint(tried: &Tried, after: Stamp) -> (Manifest, Vec<(Part, PartSections)>) {
+async fn next_checkpoint(tried: &Tried, after: Stamp) -> (Manifest, Vec<Part>) {
     let found = timeout(PATIENCE, async {
         loop {
             tried.write(0..1).await;
@@ -416,7 +415,7 @@ async fn next_checkpoint(tried: &Tried, after: Stamp) -> (Manifest, Vec<(Part, P
     let mut parts = Vec::new();
     for listed in &manifest.parts {
         let key = layout::part(manifest.backup, listed.node);
-        parts.push(Part::decode_with(&key, &tried.get(&key).await).unwrap());
+        parts.push(Part::decode(&key, &tried.get(&key).await).unwrap());
     }
     (manifest, parts)
 }
@@ -430,8 +429,8 @@ async fn checkpoints_follow_the_log_ask_only_for_new_files_and_are_no_backups() 
     .await;
     let (first, parts) = next_checkpoint(&tried, Stamp(0)).await;
     assert_eq!((first.tag.as_str(), parts.len()), ("checkpoint", 3));
-    assert!(parts.iter().any(|(_, sections)| !sections.token_bounds.is_empty()));
-    let files: Vec<String> = parts.iter().flat_map(|(part, _)| &part.files).map(|file| file.key()).collect();
+    assert!(parts.iter().any(|part| !part.sections.token_bounds.is_empty()));
+    let files: Vec<String> = parts.iter().flat_map(|part| &part.files).map(|file| file.key()).collect();
     // A late check by the continuous upload must not be taken for a checkpoint's.
     let (second, _) = next_checkpoint(&tried, first.cut).await;
     tried.bucket.take_calls();

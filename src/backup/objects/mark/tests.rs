@@ -40,6 +40,7 @@ fn part(backup: u128, node: u32, first_piece: u64, files: &[u8]) -> Part {
         files: files.iter().map(|number| file(*number)).collect(),
         received: Default::default(),
         state: Bytes::new(),
+        sections: Default::default(),
     }
 }
 

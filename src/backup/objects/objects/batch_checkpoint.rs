@@ -1,4 +1,4 @@
-//! The logged batches that were open on a node when it made a log chunk (cluster level 3). A restore that searches the
+//! The logged batches that were open on a node when it made a log chunk. A restore that searches the
 //! log for open batches need not read anything before that chunk.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! A log summary: the headers, lengths and hashes of consecutive log chunks, in one object. Needs cluster level 5.
+//! A log summary: the headers, lengths and hashes of consecutive log chunks, in one object.
 //!
 //! ```text
 //! summary  magic "TRFLSUM1" | cluster 16 | node u32 | first number u64 | from position | count varint | chunk ...

@@ -50,8 +50,8 @@ impl Kind {
     /// The version that is written.
     fn version(self) -> u32 {
         match self {
-            Kind::Piece => 2,
-            Kind::Part | Kind::Manifest | Kind::Index | Kind::Intent => 1,
+            Kind::Part | Kind::Piece => 2,
+            Kind::Manifest | Kind::Index | Kind::Intent => 1,
             Kind::Condemned | Kind::Lease | Kind::Hold => 1,
         }
     }
@@ -60,7 +60,6 @@ impl Kind {
     fn newest(self) -> u32 {
         match self {
             Kind::Piece => 5,
-            Kind::Part => 2,
             Kind::Hold => super::origin::MARKER_VERSION,
             _ => self.version(),
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! head   backup 16 | node u32 | vnode bits u8 | made at i64 | position | first chunk u64 | highest HLC i64
 //!        | tables varint | table ... | files varint | (file, suffix u32, 0: none) ... | sets varint | set ... | state bytes
-//!        | sections, in version 2
+//!        | sections
 //! ```
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use trefoil_storage::snapshot::TableInfo;
 use trefoil_storage::sstable::SstableMeta;
 use uuid::Uuid;
 
-use super::object::{Kind, damaged, open_versioned, seal, seal_as};
+use super::object::{Kind, damaged, open_versioned, seal};
 use super::sections::PartSections;
 use crate::objects::layout;
 
@@ -23,7 +23,7 @@ const TABLE_LEAST_BYTES: usize = 22;
 const FILE_LEAST_BYTES: usize = 85;
 const SET_LEAST_BYTES: usize = 3;
 
-/// The version that ends with [`PartSections`].
+/// The first version that ends with [`PartSections`].
 const VERSION_WITH_SECTIONS: u32 = 2;
 
 /// One node's part of a backup: its files, and the log position from which the files may lack records.
@@ -47,13 +47,15 @@ pub struct Part {
     pub highest: Stamp,
     /// The tables, ascending by id.
     pub tables: Vec<TableInfo>,
-    /// The files, ascending by id. From cluster level 4 they include index files, whose `table` is none of `tables`.
+    /// The files, ascending by id. They include index files, whose `table` is none of `tables`.
     pub files: Vec<StoredFile>,
     /// The node's received sets for the tables' keyspaces. The files hold all of these mutations that belong to the
     /// tables.
     pub received: ReceivedSets,
     /// The state of the cluster as the node knew it.
     pub state: Bytes,
+    /// The token bounds, the sharing and the index files. A part of version 1 has none.
+    pub sections: PartSections,
 }
 
 /// A file of a part, and its location in the bucket.
@@ -80,17 +82,6 @@ impl Part {
 
     /// Encodes the part as an object.
     pub fn encode(&self) -> Bytes {
-        seal(Kind::Part, self.cluster, &self.fields(), &[])
-    }
-
-    /// Encodes the part with `sections`, in version 2, which needs cluster level 3.
-    pub fn encode_with(&self, sections: &PartSections) -> Bytes {
-        let mut out = self.fields();
-        sections.put(&mut out);
-        seal_as(Kind::Part, VERSION_WITH_SECTIONS, self.cluster, &out, &[])
-    }
-
-    fn fields(&self) -> Vec<u8> {
         let mut out = self.backup.as_bytes().to_vec();
         out.extend(self.node.0.to_le_bytes());
         out.push(self.vnode_bits.bits());
@@ -112,16 +103,12 @@ impl Part {
 
         put_sets(&mut out, &self.received);
         put_bytes(&mut out, &self.state);
-        out
+        self.sections.put(&mut out);
+        seal(Kind::Part, self.cluster, &out, &[])
     }
 
     /// Reads what [`Part::encode`] wrote, from the object at `key`.
     pub fn decode(key: &str, bytes: &Bytes) -> Result<Part> {
-        Ok(Part::decode_with(key, bytes)?.0)
-    }
-
-    /// Like `decode`, but also returns the part's sections, which are empty in version 1.
-    pub fn decode_with(key: &str, bytes: &Bytes) -> Result<(Part, PartSections)> {
         let (cluster, version, mut reader) = open_versioned(Kind::Part, key, bytes)?;
         let reader = &mut reader;
         let part = Part {
@@ -137,16 +124,19 @@ impl Part {
             files: (0..reader.count(FILE_LEAST_BYTES)?).map(|_| read_file(reader)).collect::<Result<_>>()?,
             received: read_sets(reader)?,
             state: reader.bytes()?,
+            sections: if version >= VERSION_WITH_SECTIONS {
+                PartSections::read(reader)?
+            } else {
+                PartSections::default()
+            },
         };
-        let has_sections = version >= VERSION_WITH_SECTIONS;
-        let sections = if has_sections { PartSections::read(reader)? } else { PartSections::default() };
 
         reader.end()?;
-        part.check(key, &sections)?;
-        Ok((part, sections))
+        part.check(key)?;
+        Ok(part)
     }
 
-    fn check(&self, key: &str, sections: &PartSections) -> Result<()> {
+    fn check(&self, key: &str) -> Result<()> {
         let refuse = |reason: &str| Err(damaged(Kind::Part, key, reason));
         let knows = |file: &StoredFile| self.tables.binary_search_by_key(&file.meta.table, |table| table.id).is_ok();
         if key != self.key() {
@@ -157,13 +147,13 @@ impl Part {
         if !tables_ascend || !self.files.is_sorted_by(|one, next| one.meta.id < next.meta.id) {
             return refuse("tables or files are not in ascending order");
         }
-        if !self.files.iter().all(|file| knows(file) || sections.index_files.contains_key(&file.meta.id)) {
+        if !self.files.iter().all(|file| knows(file) || self.sections.index_files.contains_key(&file.meta.id)) {
             return refuse("a listed file belongs to an unlisted table");
         }
 
         let is_sstable = |id: &Uuid| self.file(*id).map(knows);
         let is_pair = |(index, sstable)| is_sstable(index) == Some(false) && is_sstable(sstable) == Some(true);
-        if !sections.index_files.iter().all(is_pair) {
+        if !self.sections.index_files.iter().all(is_pair) {
             return refuse("an index file or its SSTable is not listed");
         }
         Ok(())

@@ -39,9 +39,9 @@ const BLOCK_BYTES: usize = 256 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 24;
 /// The first version in which each record has its end position.
 const WITH_ENDS: u32 = 2;
-/// The version whose body begins with a [`BatchCheckpoint`]. Needs cluster level 3.
+/// The version whose body begins with a [`BatchCheckpoint`].
 const WITH_CHECKPOINT: u32 = 3;
-/// The version that may have zstd blocks, which older builds would take for damage. Needs cluster level 4.
+/// The version that may have zstd blocks.
 const WITH_ZSTD: u32 = 4;
 /// The version whose states are deltas. Needs cluster level 7.
 const WITH_DELTAS: u32 = 5;
@@ -68,7 +68,7 @@ pub struct PieceHead {
     pub to: Position,
     /// The closed timestamp. Every record with an HLC timestamp at or before it that the node will ever have is in this
     /// chunk, in an earlier one, or in files that existed before it. The exceptions are mutations that another replica
-    /// has already reported and, from cluster level 3 on, writes for which this node's acknowledgement never counted.
+    /// has already reported, and writes for which this node's acknowledgement never counted.
     pub told: Stamp,
     /// When the chunk was made, by the node's clock.
     pub made_at: Stamp,
@@ -189,27 +189,18 @@ impl Piece {
     /// Creates a chunk of these records. The record count, timestamp bounds and mutation IDs in `head` are replaced by
     /// those of the records.
     pub fn new(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
-        Piece::compressed(head, records, vnode_bits, Compression::Lz4)
-    }
-
-    /// Like `new`, but compresses with zstd. Needs cluster level 4.
-    pub fn with_zstd(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
-        Piece::compressed(head, records, vnode_bits, Compression::Zstd)
-    }
-
-    fn compressed(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits, compression: Compression) -> Piece {
         let mut names = Gathered::default();
         // Reserve the full size, because growing would copy megabytes. The room that compression leaves unused is never
         // touched.
         let room: usize = records.iter().map(|logged| logged.record.bytes().len() + RECORD_OVERHEAD_BYTES).sum();
         let mut body = Vec::with_capacity(room);
         let mut block = Vec::new();
-        let version = if compression == Compression::Zstd && !records.is_empty() { WITH_ZSTD } else { WITH_ENDS };
+        let version = if records.is_empty() { WITH_ENDS } else { WITH_ZSTD };
         if version == WITH_ZSTD {
             body.extend_from_slice(NO_CHECKPOINT);
         }
 
-        let mut compressor = Compressor::new(compression);
+        let mut compressor = Compressor::new(Compression::Zstd);
         let flush = |compressor: &mut Compressor, block: &mut Vec<u8>, body: &mut Vec<u8>| {
             put_prefixed_about(body, block.len(), |body| compressor.put(body, block));
             block.clear();
@@ -241,7 +232,7 @@ impl Piece {
         Piece { head: PieceHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
     }
 
-    /// Adds a checkpoint to the result of [`Piece::new`] or [`Piece::with_zstd`].
+    /// Adds a checkpoint to the result of [`Piece::new`].
     #[must_use]
     pub fn with_checkpoint(self, checkpoint: &BatchCheckpoint) -> Piece {
         assert!(self.version >= WITH_ENDS && !self.has_checkpoint(), "only a new chunk takes a checkpoint");

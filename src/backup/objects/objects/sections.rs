@@ -1,10 +1,10 @@
-//! The optional sections at the end of a backup part of version 2 (cluster level 3).
+//! The optional sections at the end of a backup part.
 //!
 //! ```text
 //! sections  (tag u8 | contents bytes) ...        ascending by tag, to the end of the head; an empty one is omitted
 //! 1         (file 16 | first token i64 | last token i64) ...      ascending by file
 //! 2         sharing (sharing.rs)
-//! 3         (index file 16 | its SSTable 16) ...                  ascending by index file; level 4
+//! 3         (index file 16 | its SSTable 16) ...                  ascending by index file
 //! ```
 //!
 //! A reader refuses an unknown tag: a section may change which objects a backup needs.
@@ -21,7 +21,7 @@ const TOKEN_BOUNDS: u8 = 1;
 const SHARING: u8 = 2;
 const INDEX_FILES: u8 = 3;
 
-/// The data that a part records besides the fields of [`Part`](crate::objects::Part).
+/// The optional sections of a [`Part`](crate::objects::Part).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartSections {
     /// The first and last token of SSTables, by ID. One that is not listed may hold any token.
@@ -48,7 +48,7 @@ impl PartSections {
     }
 
     /// Reads sections until `reader` is exhausted.
-    pub(in crate::objects) fn read(reader: &mut Reader) -> Result<PartSections> {
+    pub(super) fn read(reader: &mut Reader) -> Result<PartSections> {
         let mut sections = PartSections::default();
         let mut previous = 0;
         while reader.remaining() > 0 {

@@ -48,7 +48,7 @@ struct World {
     stores: BTreeMap<NodeId, Store>,
     logs: BTreeMap<NodeId, Vec<Logged>>,
     marks: BTreeMap<NodeId, Mark>,
-    parts: Vec<(Part, PartSections)>,
+    parts: Vec<Part>,
     /// The uploaded SSTables, by key.
     objects: BTreeMap<String, Vec<u8>>,
 }
@@ -204,7 +204,7 @@ impl World {
         let snapshot = store.create_backup_snapshot(Uuid::nil(), SnapshotScope::All, now.0).unwrap();
         let mut sections = PartSections { token_bounds: store.token_bounds(), ..PartSections::default() };
         let mut parts = self.parts.clone();
-        parts.retain(|(part, _)| mark.suppliers().contains(&part.node));
+        parts.retain(|part| mark.suppliers().contains(&part.node));
         let share = mark.share((&*snapshot, state), (before, |_| purged), &parts, &mut sections).unwrap();
         let mut part = part_of((snapshot.owner, Uuid::nil()), (&*share.snapshot, state), 1, |_| None, now);
         for file in &part.files {
@@ -213,7 +213,8 @@ impl World {
             self.objects.insert(file.key(), bytes);
         }
         share.complete(&mut part);
-        self.parts.push(Part::decode_with(&part.key(), &part.encode_with(&sections)).unwrap());
+        part.sections = sections;
+        self.parts.push(Part::decode(&part.key(), &part.encode()).unwrap());
         share.snapshot.files.len()
     }
 
@@ -256,9 +257,8 @@ impl World {
             absent: Vec::new(),
         };
         let mut tails = Vec::new();
-        for (part, sections) in self.parts.iter().filter(|(part, _)| nodes.contains(&part.node)) {
+        for part in self.parts.iter().filter(|part| nodes.contains(&part.node)) {
             let mut tail = LogTail::new(part.clone()).unwrap();
-            tail.sections = sections.clone();
             tail.take(vec![self.chunk(part.node).head], Span::new(&manifest, self.now)).unwrap();
             tails.push(tail);
         }
@@ -275,7 +275,7 @@ impl World {
     fn read(&self, point: PointInTime<'_>, copies: &TableCopies) -> Vec<i32> {
         let (memtable, all) = (Arc::new(Memtable::new()), [Slice::all()]);
         for (node, log) in &self.logs {
-            let Some((part, _)) = self.parts.iter().find(|(part, _)| part.node == *node) else { continue };
+            let Some(part) = self.parts.iter().find(|part| part.node == *node) else { continue };
             // Earlier records may be in chunks before the part's first.
             for logged in log.iter().filter(|it| it.end > part.position && copies.includes(point, *node, it)) {
                 memtable.insert(logged.record.token(), &logged.record.mutation().unwrap()).unwrap();
@@ -308,7 +308,7 @@ fn writes_that_the_supplier_missed_are_restored_although_it_died_during_the_back
     assert_eq!(world.restore(&ALL), (vec![1, 2, 3], vec![A]));
     assert_eq!(world.restore(&[B, C]), (vec![1, 2, 3], vec![A]));
     // A prune keeps what the parts of the manifest list.
-    assert!(world.parts.iter().all(|(part, _)| part.files == world.parts[0].0.files));
+    assert!(world.parts.iter().all(|part| part.files == world.parts[0].files));
 }
 
 #[test]
@@ -436,5 +436,5 @@ fn uncompared_vnodes_and_tables_under_restore_are_not_borrowed() {
     let marked = world.mark();
     world.change(&Entry::Restored(restore));
     assert_eq!(world.upload_all(marked), [1, 0, 0], "other tables of the keyspace are borrowed");
-    assert_eq!(world.parts[1].1.sharing.own_tables, BTreeSet::from([id]));
+    assert_eq!(world.parts[1].sections.sharing.own_tables, BTreeSet::from([id]));
 }

@@ -86,6 +86,7 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
             files: Vec::new(),
             received: Default::default(),
             state: done.encode().into(),
+            sections: Default::default(),
         };
         let known =
             |state: &ClusterState, at_s| StateAt { applied_at: Stamp(at_s * SECOND), state: state.encode().into() };

@@ -1,4 +1,4 @@
-//! The list of a cluster's buckets, which each of them stores. It is a text record of level 6:
+//! The list of a cluster's buckets, which each of them stores. It is a text record:
 //!
 //! ```text
 //!   buckets 1 <ID of the bucket that stores this copy>

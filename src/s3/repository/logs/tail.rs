@@ -96,9 +96,8 @@ impl Repository {
     /// Reads a part and the chunk headers after it, without a gap, up to the first chunk whose closed timestamp reaches
     /// the time, if there is one.
     async fn log_tail(&self, backup: Uuid, listed: &ListedPart, span: Span, mut end: End) -> Result<LogTail> {
-        let (part, sections) = self.part_with_sections(backup, listed).await?;
+        let part = self.part(backup, listed).await?;
         let mut tail = LogTail::new(part).map_err(undecodable)?;
-        tail.sections = sections;
         if self.summarizes {
             tail.summarize();
         } else if self.is_lean {

@@ -7,7 +7,6 @@ use std::mem::replace;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{ListedPart, Part, StoredFile};
 use trefoil_backup::restore::{both, vnodes_in};
 use trefoil_model::{NodeId, Result, Token, TokenRange, Vnode};
@@ -87,15 +86,15 @@ impl FileWindow {
 
         let repository = &table.repository;
         let backup = moment.manifest.backup;
-        let mut parts = concurrently(AT_ONCE, listed.into_iter().map(|it| repository.part_with_sections(backup, it)));
+        let mut parts = concurrently(AT_ONCE, listed.into_iter().map(|it| repository.part(backup, it)));
         while let Some(read) = parts.next().await {
-            let (part, sections) = read?;
-            self.add_part(table, &part, &sections, range);
+            self.add_part(table, &read?, range);
         }
         Ok(())
     }
 
-    fn add_part(&mut self, table: &TableAt, part: &Part, sections: &PartSections, range: TokenRange) {
+    fn add_part(&mut self, table: &TableAt, part: &Part, range: TokenRange) {
+        let sections = &part.sections;
         let bits = table.bits();
         for file in part.files.iter().filter(|file| file.meta.table == table.table) {
             let id = file.meta.id;

@@ -200,7 +200,7 @@ impl PartitionReader {
     fn survey(&mut self, node: NodeId, keys: &[PartitionKey], check: &dyn Fn() -> Result<()>) -> Result<()> {
         let table = self.table.clone();
         let stored = table.moment.sources.get(&node).into_iter().flat_map(|source| &source.part.files);
-        let sections = table.moment.findings.sections.get(&node);
+        let sections = table.moment.sources.get(&node).map(|source| &source.part.sections);
         let mut spans = Vec::new();
         let mut files = Vec::new();
         for file in stored.filter(|file| file.meta.table == table.table) {

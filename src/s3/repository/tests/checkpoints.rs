@@ -12,13 +12,13 @@ fn add_bounds(world: &World) -> BTreeMap<String, (Token, Token)> {
     let table = TableAt::new(&world.repository, &moment, (world.table.keyspace, TABLE), world.runtime.handle().clone());
     let mut by_key = BTreeMap::new();
     for listed in &mut manifest.parts {
-        let (part, mut sections) = (&moment.sources[&listed.node].part, PartSections::default());
+        let mut part = moment.sources[&listed.node].part.clone();
         for file in &part.files {
             let (first, last) = table.sstable(file).unwrap().stats().keys.clone().unwrap();
-            sections.token_bounds.insert(file.meta.id, (first.token(), last.token()));
+            part.sections.token_bounds.insert(file.meta.id, (first.token(), last.token()));
             by_key.insert(format!("{CLUSTER}/{}", file.key()), (first.token(), last.token()));
         }
-        let body = part.encode_with(&sections);
+        let body = part.encode();
         listed.object = Listed::of(&body);
         world.spoil(&part.key(), |_| Some(body.to_vec()));
     }

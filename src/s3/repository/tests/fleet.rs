@@ -154,6 +154,7 @@ impl Fleet {
             files: (0..LIVE_FILES).map(|place| file(node, today * NEW_FILES + place)).collect(),
             received: ReceivedSets::new(),
             state,
+            sections: Default::default(),
         }
     }
 }

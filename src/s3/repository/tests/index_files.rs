@@ -1,6 +1,5 @@
 //! Index files in prunes and mirrors.
 
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_model::codec::sha256::Sha256;
 
 use super::mirroring::mirror;
@@ -14,11 +13,10 @@ fn add_index_file(world: &World, mut manifest: Manifest, content: &'static str) 
     file.meta.table = TableId(Uuid::from_u128(0x1d));
     file.meta.hash = Sha256::of(content);
     file.meta.bytes = content.len() as u64;
-    let mut sections = PartSections::default();
-    sections.index_files.insert(file.meta.id, part.files[0].meta.id);
+    part.sections.index_files.insert(file.meta.id, part.files[0].meta.id);
     part.files.push(file.clone());
 
-    let encoded = part.encode_with(&sections);
+    let encoded = part.encode();
     let (files, file_bytes) = (part.files.len() as u64, part.bytes());
     manifest.parts[0] = ListedPart { node: part.node, object: Listed::of(&encoded), files, file_bytes };
     for (key, bytes) in [(file.key(), Bytes::from(content)), (part.key(), encoded), (manifest.key(), manifest.encode())]

@@ -291,6 +291,7 @@ fn part_of(
         files: stored,
         received,
         state: state.encode().into(),
+        sections: Default::default(),
     };
     (part, files)
 }

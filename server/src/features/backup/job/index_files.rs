@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_backup::objects::checkpoints::is_checkpoint_id;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, StoredFile};
 use trefoil_model::cold::ColdSort;
 use trefoil_storage::sstable::SstableMeta;
@@ -29,9 +28,9 @@ struct Described {
 
 impl Uploaded {
     /// Lists the index files among the files of the part.
-    pub(super) fn add_to(self, part: &mut Part, sections: &mut PartSections) {
+    pub(super) fn add_to(self, part: &mut Part) {
         for (sstable, file) in self.0 {
-            sections.index_files.insert(file.meta.id, sstable);
+            part.sections.index_files.insert(file.meta.id, sstable);
             part.files.push(file);
         }
         part.files.cold_sort_by_key(|file| file.meta.id);

@@ -112,7 +112,7 @@ async fn make_once(
     if taken.is_none() {
         *taken = snapshot_in_turn(archive, shared, (backup, scope), mark).await?;
     }
-    let Some(PartSnapshot { snapshot, state, mut sections, indexes, share }) = taken.clone() else { return Ok(()) };
+    let Some(PartSnapshot { snapshot, state, sections, indexes, share }) = taken.clone() else { return Ok(()) };
 
     // Upload its SSTables and their index files.
     archive.note(backup, |progress| {
@@ -127,13 +127,13 @@ async fn make_once(
     // the state took effect.
     let now = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
     let mut part = archive.part_of(backup, &snapshot, &condemned, &state, now).await?;
+    part.sections = sections;
     if let Some(share) = share {
         share.complete(&mut part);
     }
-    index_files.add_to(&mut part, &mut sections);
+    index_files.add_to(&mut part);
 
-    let object = part.encode_with(&sections);
-    archive.bucket.create(&key, object).await?;
+    archive.bucket.create(&key, part.encode()).await?;
     Ok(())
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use trefoil_backup::archive::Mark;
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{Part, Scope, layout};
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
@@ -55,7 +54,7 @@ pub(super) async fn await_turn(
     shared: &Shared,
     backup: Uuid,
     mark: &Mark,
-) -> Result<Option<Vec<(Part, PartSections)>>, StepError> {
+) -> Result<Option<Vec<Part>>, StepError> {
     let suppliers = mark.suppliers();
     let began = Instant::now();
     let settings = &archive.settings;
@@ -101,7 +100,7 @@ pub(super) async fn await_turn(
     for supplier in suppliers {
         let key = layout::part(backup, supplier);
         if let Some(found) = archive.bucket.find(&key).await? {
-            parts.push(Part::decode_with(&key, &found.bytes)?);
+            parts.push(Part::decode(&key, &found.bytes)?);
         }
     }
     Ok(Some(parts))

@@ -96,15 +96,22 @@ impl Job {
             let Ok((destination, repository)) = self.destinations.of_node(*node) else { continue };
             let key = layout::part(self.backup, *node);
             if let Some(found) = repository.store().find(&key).await? {
-                let (part, sections) = Part::decode_with(&key, &found.bytes)?;
-                let by_node = sharing::files_by_node(&part, &sections);
+                let part = Part::decode(&key, &found.bytes)?;
+                let by_node = sharing::files_by_node(&part);
                 let (files, file_bytes) = by_node.get(node).copied().unwrap_or_default();
                 let listed = ListedPart { node: *node, object: Listed::of(&found.bytes), files, file_bytes };
 
                 // Most parts have the same state. A slice would keep the whole object in memory.
                 let same = self.parts.values().map(|read| &read.part.state).find(|state| **state == part.state);
                 let state = same.cloned().unwrap_or_else(|| Bytes::copy_from_slice(&part.state));
-                let part = Part { tables: Vec::new(), files: Vec::new(), received: BTreeMap::new(), state, ..part };
+                let part = Part {
+                    tables: Vec::new(),
+                    files: Vec::new(),
+                    received: BTreeMap::new(),
+                    state,
+                    sections: Default::default(),
+                    ..part
+                };
                 self.logs.insert(*node, CutLog::after(&part));
                 self.parts.insert(*node, FetchedPart { part, listed, files: by_node, destination });
             }

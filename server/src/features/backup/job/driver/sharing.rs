@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_backup::objects::objects::sections::PartSections;
 use trefoil_backup::objects::{ListedPart, Manifest, Part};
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
@@ -13,10 +12,10 @@ use super::{Job, NodeProgress};
 /// The number and the bytes of the SSTables that a part has of each node, its own included.
 pub(super) type FilesByNode = BTreeMap<NodeId, (u64, u64)>;
 
-pub(super) fn files_by_node(part: &Part, sections: &PartSections) -> FilesByNode {
+pub(super) fn files_by_node(part: &Part) -> FilesByNode {
     let mut by_node = FilesByNode::new();
     for file in &part.files {
-        let node = sections.sharing.suppliers.get(&file.meta.id).copied().unwrap_or(part.node);
+        let node = part.sections.sharing.suppliers.get(&file.meta.id).copied().unwrap_or(part.node);
         let (files, bytes) = by_node.entry(node).or_default();
         (*files, *bytes) = (*files + 1, bytes.saturating_add(file.meta.bytes));
     }

@@ -65,7 +65,7 @@ pub(super) fn take_share(
     shared: &Shared,
     (backup, scope): (Uuid, Scope),
     mark: &Mark,
-    parts: &[(Part, PartSections)],
+    parts: &[Part],
 ) -> trefoil_model::Result<PartSnapshot> {
     let exchange = &shared.replication.exchange;
     let before = mark.before_snapshot(|slice| exchange.lock().reconciled(slice));

@@ -255,6 +255,7 @@ impl Source {
                 files: snapshot.files.iter().map(|meta| StoredFile { meta: meta.clone(), suffix: None }).collect(),
                 received: snapshot.received.clone(),
                 state: self.state.encode().into(),
+                sections: Default::default(),
             };
             let bytes = part.encode();
             self.below.create(&part.key(), bytes.clone()).await.unwrap();
