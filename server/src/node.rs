@@ -45,7 +45,7 @@ use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::{Identity, Instant, NodeId, Stamp};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::TableLabel;
-use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
+use trefoil_storage::store::{Content, SpaceOptions, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 
 use crate::admin::Admin;
@@ -495,6 +495,7 @@ pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
             durability: table.options.durability,
             lateness_s: table.options.lateness_s,
             compaction: table.options.compaction.clone(),
+            space: SpaceOptions::of(&table.options),
             clustering: table.clustering_types(),
             columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
             content: if state.loads().may_write(table.id) { Content::Whole } else { Content::Loading },
@@ -541,16 +542,17 @@ async fn open_store(
     state: &ClusterState,
 ) -> Result<Arc<Store>, StartError> {
     let segment_bytes = segment_bytes(settings.store.segment_bytes, identity.node);
-    let options = StoreOptions { segment_bytes, ..settings.store.clone() };
+    let options =
+        StoreOptions { segment_bytes, opening_threads: Some(sstables::open_on_threads), ..settings.store.clone() };
     let specs = own_table_specs(state, identity.node);
-    let level = state.level();
-    let open = move || Store::open_in_parallel(vfs, options, identity, &specs, level, sstables::open_on_threads);
-    let opened = spawn_blocking(open).await;
+    let opened = spawn_blocking(move || Store::open(vfs, options, identity, &specs)).await;
 
     match opened {
         Ok(store) => {
             let store = store?;
-            sstables::follow_level(&store, state);
+            if tiny_store::is_on() {
+                store.use_tiny_blocks();
+            }
             record_loading_tables(&store, state)?;
             store.indexer().set_indexes(state.tables());
             store.follow_bases(|table| state.loads().is_hydrating(table));

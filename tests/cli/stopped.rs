@@ -56,6 +56,7 @@ fn spec() -> TableSpec {
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Content::Whole,
         live: None,
         clustering: CLUSTERING.to_vec(),
@@ -132,6 +133,7 @@ impl Node {
             memtable_budget_bytes: 1 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let give_up = Instant::now() + Duration::from_secs(30);
         self.store = Some(loop {

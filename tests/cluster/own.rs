@@ -43,6 +43,7 @@ impl OwnRows {
             durability: Durability::default(),
             lateness_s: 0,
             compaction: CompactionOptions::default(),
+            space: Default::default(),
             content: Default::default(),
             clustering: Vec::new(),
             columns: Vec::new(),
@@ -66,6 +67,7 @@ impl OwnRows {
             memtable_budget_bytes: 1 << 30,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity = Identity { cluster: self.cluster, node: NodeId(id), vnode_bits: self.vnode_bits };
         let store = Store::open(Arc::new(vfs), options, identity, std::slice::from_ref(&self.table)).unwrap();

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Class, Result};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{SnapshotScope, Store};
@@ -40,15 +39,13 @@ enum Ending {
     Killed,
 }
 
-/// Files of the oldest and the newest formats from flushes and a compaction, a snapshot of them, and a log behind them.
+/// Files of both formats from flushes and a compaction, a snapshot of them, and a log behind them.
 fn sample(ending: Ending) -> Sample {
     let vfs = MemoryVfs::new();
     let store = open(&vfs).unwrap();
     let (mut random, mut history) = (Random(1), History::default());
-    store.use_formats_of(Level::ONE);
     write_more(&store, &mut random, &mut history, 10);
     store.flush(None).unwrap();
-    store.use_formats_of(Level::NEWEST);
     store.use_tiny_blocks();
     write_more(&store, &mut random, &mut history, 6);
     store.flush(Some(TABLES[0])).unwrap();

@@ -28,8 +28,6 @@ use uuid::Uuid;
 mod damage;
 mod faults;
 mod kept;
-#[path = "../levels/mod.rs"]
-mod levels;
 #[path = "../soak/mod.rs"]
 mod soak;
 
@@ -121,9 +119,8 @@ fn open(vfs: &MemoryVfs) -> Result<Store> {
     open_on(Arc::new(vfs.clone()), TABLES)
 }
 
-/// Sets the seed's level. In the odd seeds, files have many blocks and leaves, and compacted ones a dictionary.
+/// In the odd seeds, files have many blocks and leaves, and compacted ones a dictionary.
 fn in_format_of(seed: u64, store: Store) -> Store {
-    store.use_formats_of(levels::of_seed(seed));
     if !seed.is_multiple_of(2) {
         store.use_tiny_blocks();
     }
@@ -138,6 +135,7 @@ fn open_on(vfs: Arc<dyn Vfs>, tables: [TableId; 2]) -> Result<Store> {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::new(1).unwrap() };
     Store::open(vfs, options, identity, &specs(tables))
@@ -152,6 +150,7 @@ fn specs(tables: [TableId; 2]) -> [TableSpec; 2] {
         durability,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: vec![(Type::Int, Order::Ascending)],

@@ -35,6 +35,7 @@ fn open(vfs: &MemoryVfs) -> Store {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: SnapshotOptions { before_drop: BeforeDrop::Nothing, ..SnapshotOptions::default() },
+        opening_threads: None,
     };
     Store::open(Arc::new(vfs.clone()), options, IDENTITY, &[spec()]).unwrap()
 }
@@ -46,6 +47,7 @@ fn spec() -> TableSpec {
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: Vec::new(),

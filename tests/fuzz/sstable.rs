@@ -22,11 +22,9 @@ static PAGED: LazyLock<(Vec<u8>, Range<usize>)> = LazyLock::new(|| {
         columns: source.stats().columns.clone(),
         vnode_bits: VnodeBits::DEFAULT,
         stamps: source.stats().stamps,
-        expected_partitions: 0,
-        expected_rows: 0,
         block_bytes: 1,
     };
-    let mut builder = Builder::create_with(&*vfs, options, Some(Paging::TINY)).expect("a new file");
+    let mut builder = Builder::create(&*vfs, options, Paging::TINY).expect("a new file");
     let mut fragments = source.read_through().expect("a stream");
     while let Some(fragment) = fragments.next().expect("intact") {
         builder.add(&fragment).expect("in order");

@@ -2,7 +2,7 @@
 
 use trefoil_cluster::repair::stream::reencode;
 use trefoil_model::{Stamp, TableId, TokenRange, VnodeBits};
-use trefoil_storage::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Import};
+use trefoil_storage::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Import, Paging};
 use uuid::Uuid;
 
 use super::{bytes, files};
@@ -23,11 +23,9 @@ pub fn is_piece(data: &[u8]) -> bool {
         columns: Vec::new(),
         vnode_bits: VnodeBits::DEFAULT,
         stamps: (Stamp(0), Stamp(0)),
-        expected_partitions: 1,
-        expected_rows: 1,
         block_bytes: BLOCK_BYTES,
     };
-    let builder = Builder::create(&*files(&[("/data/other", &[])]), options).expect("a new file");
+    let builder = Builder::create(&*files(&[("/data/other", &[])]), options, Paging::DEFAULT).expect("a new file");
     let mut import = Import::new(builder, &[TokenRange::ALL]);
     import.add(bytes(data)).is_ok() && import.finish().is_ok()
 }

@@ -42,6 +42,7 @@ fn page_of(kind: RecordKind) -> Bytes {
         durability: Default::default(),
         lateness_s: 3_600,
         compaction: Default::default(),
+        space: Default::default(),
         content: Default::default(),
         clustering: Vec::new(),
         columns: Vec::new(),
@@ -55,6 +56,7 @@ fn page_of(kind: RecordKind) -> Bytes {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::DEFAULT };
     let specs = [spec(table, "t".to_owned()), spec(log, format!("t$changes${table}"))];

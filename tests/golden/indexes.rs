@@ -46,6 +46,7 @@ fn open_with(vfs: &MemoryVfs, ty: Type, kind: IndexKind, index_options: BTreeMap
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let spec = TableSpec {
         id: TABLE,
@@ -53,6 +54,7 @@ fn open_with(vfs: &MemoryVfs, ty: Type, kind: IndexKind, index_options: BTreeMap
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: Vec::new(),

@@ -9,9 +9,9 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::compress::read_block;
 use trefoil_model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Fragment, Order, PartitionHeader, PartitionKey, Row,
-    Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
+    Stamp, Stream, TableId, Timestamp, TokenRange, Type, VnodeBits,
 };
-use trefoil_storage::sstable::{BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
+use trefoil_storage::sstable::{BlockCache, BlockCopy, Builder, BuilderOptions, Paging, Sstable, file_name};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -63,8 +63,6 @@ fn options() -> BuilderOptions {
         columns: vec![(ColumnId(2), Type::Text), (ColumnId(3), Type::Text)],
         vnode_bits: VnodeBits::DEFAULT,
         stamps: (Stamp(NEW_YEAR_S * 1_000_000), Stamp(NEW_YEAR_S * 1_000_000 + 7)),
-        expected_partitions: 2,
-        expected_rows: 1,
         block_bytes: 70,
     }
 }
@@ -76,26 +74,20 @@ fn read(vfs: &dyn Vfs, path: &Path) -> Vec<u8> {
     bytes
 }
 
-#[test]
-fn an_sstable_is_written_and_read_as_it_always_was() {
-    reads(&golden("sstable-3", &written(options(), None, &fragments())), &fragments());
-}
-
 /// Each entry is a block, so that the deleted partition spans two leaves.
 #[test]
 fn a_paged_sstable_is_written_and_read_as_it_always_was() {
-    let written = written(BuilderOptions { block_bytes: 1, ..options() }, Some(Paging::TINY), &fragments());
+    let written = written(BuilderOptions { block_bytes: 1, ..options() }, Paging::TINY, &fragments());
     reads(&golden("v3/sstable-4", &written), &fragments());
 }
 
-/// Blocks so large that the second one repeats the static row. That one compresses, so it may be written in many ways.
+/// Blocks so large that the second one repeats the static row.
 #[test]
 fn an_sstable_that_repeats_a_static_row_is_read() {
     static LONG: LazyLock<Vec<u8>> = LazyLock::new(|| (100..200).collect());
     let mut fragments = fragments();
     fragments[2] = Fragment::Row(ClusteringKey::encode(&day(3), &TYPES).expect("an int"), row(3, 2, &LONG));
-    let written = written(BuilderOptions { block_bytes: 160, ..options() }, None, &fragments);
-    reads(&kept("sstable-3-static", &written), &fragments);
+    reads(&kept("sstable-3-static", &[]), &fragments);
 }
 
 #[test]
@@ -105,9 +97,9 @@ fn an_sstable_with_a_zstd_block_is_read() {
     fragments
         .extend((0..200).map(|number| Fragment::Row(key(number), row(3, i64::from(number * number % 53), b"leaf"))));
 
-    let written = written(BuilderOptions { block_bytes: 16 << 10, ..options() }, Some(Paging::ZSTD), &fragments);
-    assert!(matches!((written[8], written[32]), (5, 2 | 3)), "the version, and the kind of the block");
-    reads(&kept("v4/sstable-5", &written), &fragments);
+    let sample = kept("v4/sstable-5", &[]);
+    assert!(matches!((sample[8], sample[32]), (5, 2 | 3)), "the version, and the kind of the block");
+    reads(&sample, &fragments);
 }
 
 #[test]
@@ -116,7 +108,7 @@ fn an_sstable_with_a_dictionary_is_read() {
     let key = |number| ClusteringKey::encode(&day(number), &TYPES).expect("an int");
     fragments.extend((0..20).map(|number| Fragment::Row(key(number), row(3, 2, b"a leaf of white clover"))));
 
-    let written = written(BuilderOptions { block_bytes: 200, ..options() }, Some(Paging::TINY_ZSTD), &fragments);
+    let written = written(BuilderOptions { block_bytes: 200, ..options() }, Paging::TINY_ZSTD, &fragments);
     let sample = kept("v6/sstable-6", &written);
     // Kind 4, the length of the body, and zstd's magic number.
     let has_small_block = sample.windows(6).any(|bytes| matches!(bytes, [4, _, 0x28, 0xb5, 0x2f, 0xfd]));
@@ -135,11 +127,11 @@ fn zstd_blocks_are_read() {
     }
 }
 
-fn written(options: BuilderOptions, paging: Option<Paging>, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {
+fn written(options: BuilderOptions, paging: Paging, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {
     let vfs = MemoryVfs::new();
     vfs.create_dir(Path::new("data")).expect("a directory");
     let path = Path::new("data").join(file_name(options.id));
-    let mut builder = Builder::create_with(&vfs, options, paging).expect("a new file");
+    let mut builder = Builder::create(&vfs, options, paging).expect("a new file");
     fragments.iter().for_each(|fragment| builder.add(fragment).expect("in order"));
     let meta = builder.finish().expect("finished");
     let bytes = read(&vfs, &path);
@@ -150,21 +142,43 @@ fn written(options: BuilderOptions, paging: Option<Paging>, fragments: &[Fragmen
 /// Format 1: the filter knows no rows, the statistics not which columns rows have. Format 2: no static row is repeated.
 #[test]
 fn sstables_of_older_formats_are_read() {
-    for name in ["sstable", "sstable-2"] {
+    for name in ["sstable", "sstable-2", "sstable-3"] {
         reads(&kept(name, &[]), &fragments());
     }
 }
 
+/// The file has these fragments, and so have the copies that a restore makes of it.
 fn reads(bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {
     assert_eq!(fragments_of(bytes), fragments);
+    for paging in [Paging::DEFAULT, Paging::SMALL_BLOCKS] {
+        assert_eq!(fragments_of(&copied(bytes, paging)), fragments, "a copy with {paging:?}");
+    }
+}
+
+fn copied(bytes: &[u8], paging: Paging) -> Vec<u8> {
+    let vfs = MemoryVfs::new();
+    vfs.create_dir(Path::new("data")).expect("a directory");
+    let copy = BlockCopy::create(&vfs, &open(bytes), &[TokenRange::ALL], options(), paging);
+    let mut copy = copy.expect("a new file").expect("some data");
+    for range in copy.pieces() {
+        copy.add(Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize])).expect("intact blocks");
+    }
+
+    let meta = copy.finish().expect("finished");
+    read(&vfs, &Path::new("data").join(file_name(meta.id)))
+}
+
+fn open(bytes: &[u8]) -> Arc<Sstable> {
+    let vfs = MemoryVfs::new();
+    let path = Path::new("data").join(file_name(options().id));
+    vfs.create_dir(Path::new("data")).expect("a directory");
+    vfs.create(&path).and_then(|file| file.write_at(bytes, 0)).expect("written");
+    Arc::new(Sstable::open(&vfs, &path, Arc::new(BlockCache::new(1 << 20))).expect("readable"))
 }
 
 /// Verifies an SSTable, and returns its contents.
 pub fn fragments_of(bytes: &[u8]) -> Vec<Fragment<EncodedRow>> {
-    let (vfs, path) = (&MemoryVfs::new(), &Path::new("data").join(file_name(options().id)));
-    vfs.create_dir(Path::new("data")).expect("a directory");
-    vfs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
-    let file = Arc::new(Sstable::open(vfs, path, Arc::new(BlockCache::new(1 << 20))).expect("readable"));
+    let file = open(bytes);
     let hash = Sha256::digest(bytes);
     file.verify(&hash.into()).expect("what was written");
     let mut stream = file.read_through().expect("a stream");

@@ -86,6 +86,7 @@ fn open(vfs: &MemoryVfs) -> Store {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let spec = |id, columns| TableSpec {
         id,
@@ -93,6 +94,7 @@ fn open(vfs: &MemoryVfs) -> Store {
         durability: Durability::Commit,
         lateness_s: LATENESS_S,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: CLUSTERING.to_vec(),

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
@@ -21,6 +20,10 @@ use crate::kept::{golden, kept};
 const TABLE: TableId = TableId(Uuid::from_u128(0x0f0e0d0c_0b0a_0908_0706_050403020100));
 const NEW_YEAR_US: i64 = 1_767_225_600_000_000;
 
+/// The offsets in `manifest-sstable-3` of the checksum of the flush, and of the length of its SSTable.
+const CRC_AT: usize = 103;
+const LENGTH_AT: usize = 167;
+
 fn open(vfs: &MemoryVfs) -> Store {
     let options = StoreOptions {
         directory: "node".into(),
@@ -29,6 +32,7 @@ fn open(vfs: &MemoryVfs) -> Store {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let cluster = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00c1);
     let identity = Identity { cluster, node: NodeId(2), vnode_bits: VnodeBits::DEFAULT };
@@ -39,6 +43,7 @@ fn open(vfs: &MemoryVfs) -> Store {
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: Vec::new(),
@@ -54,10 +59,9 @@ fn open(vfs: &MemoryVfs) -> Store {
 }
 
 /// A directory in which one row was written and flushed.
-fn written() -> MemoryVfs {
+fn flushed() -> MemoryVfs {
     let vfs = MemoryVfs::new();
     let store = open(&vfs);
-    store.use_formats_of(Level::ONE);
     let cell = Cell { timestamp: Timestamp(NEW_YEAR_US), kind: CellKind::Live(Bytes::from_static(b"Newark")) };
     let row = Row { cells: vec![(ColumnId(2), cell)], ..Row::default() };
     let key = ClusteringKey::encode(&[], &[]).expect("a key without components");
@@ -71,6 +75,14 @@ fn written() -> MemoryVfs {
     store.insert(&record, ends[0]).expect("inserted");
     store.flush(None).expect("flushed");
     store.close().expect("closed");
+    vfs
+}
+
+/// The same directory as the first release left it, with an SSTable of format 3. The samples list that file.
+fn written() -> MemoryVfs {
+    let vfs = flushed();
+    replace(&vfs, &the_file(&vfs), &kept("sstable-3-one-row", &[]));
+    replace(&vfs, "node/MANIFEST", &kept("manifest-sstable-3", &[]));
     vfs
 }
 
@@ -88,11 +100,19 @@ fn replace(vfs: &MemoryVfs, path: &str, bytes: &[u8]) {
 
 #[test]
 fn a_directory_is_written_and_opened_as_it_always_was() {
+    let vfs = flushed();
+    golden("identity", &read(&vfs, "node/IDENTITY"));
+    check(&vfs);
+
+    // The manifests differ only in the length and the hash of the SSTable, and in the checksum of that edit.
+    let mut manifest = read(&flushed(), "node/MANIFEST");
+    let sample = kept("manifest-sstable-3", &[]);
+    for range in [CRC_AT..CRC_AT + 4, LENGTH_AT..LENGTH_AT + 2 + 32] {
+        manifest[range.clone()].copy_from_slice(&sample[range]);
+    }
+    golden("manifest-sstable-3", &manifest);
+
     let vfs = written();
-    let identity = golden("identity", &read(&vfs, "node/IDENTITY"));
-    let manifest = golden("manifest-sstable-3", &read(&vfs, "node/MANIFEST"));
-    replace(&vfs, "node/IDENTITY", &identity);
-    replace(&vfs, "node/MANIFEST", &manifest);
     check(&vfs);
 }
 

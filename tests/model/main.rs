@@ -27,8 +27,6 @@ use steps::{History, Step};
 
 #[path = "../collisions/mod.rs"]
 mod collisions;
-#[path = "../levels/mod.rs"]
-mod levels;
 mod naive;
 mod random;
 mod read;

@@ -345,6 +345,7 @@ impl Run {
             durability: Durability::Commit,
             lateness_s: self.width.lateness_s as u32,
             compaction: self.compaction(),
+            space: Default::default(),
             content: Default::default(),
             live: self.live(table),
             clustering: words::CLUSTERING.to_vec(),
@@ -391,13 +392,11 @@ impl Run {
             memtable_budget_bytes: self.width.memtables_bytes,
             cache_bytes: CACHE_BYTES,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let vnode_bits = VnodeBits::new(VNODES.ilog2() as u8).unwrap();
         let identity = Identity { cluster: Uuid::from_u128(1), node: NODE, vnode_bits };
         let store = Store::open(Arc::new(self.disk.clone()), options, identity, &self.specs())?;
-        if self.incarnation == 0 {
-            store.use_formats_of(self.width.first_level);
-        }
         if self.width.has_tiny_blocks != (self.incarnation % 3 == 2) {
             store.use_tiny_blocks();
         }

@@ -1,7 +1,5 @@
 //! How a history is drawn from its seed: so that writes meet at the same rows, timestamps and seconds of expiry.
 
-use trefoil_meta::metadata::Level;
-
 use super::naive::{Content, Death, Edge, Lifetime, PATHS, Part, Place, Range, Shard, Side, Value, WORDS, Write};
 use super::random::Random;
 use super::steps::{
@@ -22,7 +20,6 @@ const NARROW: Width = Width {
     lateness_s: 8,
     compaction: 0,
     has_tiny_blocks: false,
-    first_level: Level::NEWEST,
 };
 /// Partitions over several blocks, and memtables that sort their rows otherwise.
 const WIDE: Width = Width {
@@ -35,7 +32,6 @@ const WIDE: Width = Width {
     lateness_s: 8,
     compaction: 0,
     has_tiny_blocks: false,
-    first_level: Level::NEWEST,
 };
 
 /// Steps of a history, at least and at most: the model looks at all that was written for each point of an answer.
@@ -51,9 +47,7 @@ pub fn history(seed: u64) -> History {
     let counts = random.one_in(3);
     let lateness_s = if random.one_in(4) { 3_600 } else { width.lateness_s };
     let compaction = random.below(4) as usize;
-    // Files of the oldest format are merged with the newest ones.
-    let first_level = if seed.is_multiple_of(11) { Level::ONE } else { crate::levels::of_seed(seed) };
-    let width = Width { counts, lateness_s, compaction, has_tiny_blocks: seed.is_multiple_of(2), first_level, ..width };
+    let width = Width { counts, lateness_s, compaction, has_tiny_blocks: seed.is_multiple_of(2), ..width };
     let steps = random.between(least, most);
     let mut source = Source {
         width,

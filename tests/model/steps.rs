@@ -1,8 +1,6 @@
 //! What happens in a history: drawn from a seed before anything is run, each step complete in itself, so that a history
 //! from which steps were taken out is a history too.
 
-use trefoil_meta::metadata::Level;
-
 use super::naive::{Columns, Range, Write};
 
 /// Partitions that are written; one more is only read.
@@ -145,8 +143,6 @@ pub struct Width {
     pub compaction: usize,
     /// Whether new files have tiny blocks. Every third run of the process writes the other size, so both are merged.
     pub has_tiny_blocks: bool,
-    /// The level at which the history begins. A restart raises it to the newest.
-    pub first_level: Level,
 }
 
 /// One history.

@@ -122,7 +122,6 @@ impl Node {
     fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil_model::Result<()> {
         let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
-        store.use_formats_of(state.level());
         store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
         store.table_lifecycle().set_tables(&specs(state))?;
         store.indexer().set_indexes(state.tables());

@@ -172,6 +172,7 @@ pub fn specs(state: &ClusterState) -> Vec<TableSpec> {
         durability: table.options.durability,
         lateness_s: table.options.lateness_s,
         compaction: table.options.compaction.clone(),
+        space: Default::default(),
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
         content: Default::default(),

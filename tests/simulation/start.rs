@@ -126,9 +126,9 @@ impl Node {
             cache_bytes: 64 << 10,
             log_kept_bytes_max: sim.shape.log_kept_bytes,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
-        store.use_formats_of(self.state.level());
         if sim.has_tiny_blocks {
             store.use_tiny_blocks();
         }

@@ -71,6 +71,7 @@ pub fn spec(table: &Table) -> TableSpec {
         durability: table.options.durability,
         lateness_s: table.options.lateness_s,
         compaction: table.options.compaction.clone(),
+        space: Default::default(),
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
         content: Content::Whole,
@@ -92,6 +93,7 @@ pub fn open(vfs: Arc<dyn Vfs>, directory: PathBuf, segment_bytes: u64, identity:
         memtable_budget_bytes: 256 << 20,
         cache_bytes: 8 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let specs: Vec<TableSpec> = tables.iter().map(spec).collect();
     Store::open(vfs, options, identity, &specs).unwrap()

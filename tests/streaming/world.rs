@@ -72,6 +72,7 @@ impl Node {
             cache_bytes: 1 << 20,
             log_kept_bytes_max: 0,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let (id, faults) = (NodeId(id), FaultyVfs::new(Arc::new(disk.clone())));
         let identity = Identity { cluster: state.cluster(), node: id, vnode_bits: state.ring().vnode_bits() };
@@ -86,7 +87,6 @@ impl Node {
     }
 
     fn follow(&mut self, state: &ClusterState) {
-        self.store.use_formats_of(state.level());
         self.store.table_lifecycle().set_tables(&specs(state)).unwrap();
         let duties = Duties::of(state, self.id, &self.store.marks());
         duties.take_up(&self.store, || &mut self.exchange, Instant(0), START).unwrap();
@@ -129,6 +129,7 @@ fn specs(state: &ClusterState) -> Vec<TableSpec> {
         durability: table.options.durability,
         lateness_s: table.options.lateness_s,
         compaction: table.options.compaction.clone(),
+        space: Default::default(),
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
         content: Default::default(),

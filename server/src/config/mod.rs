@@ -225,6 +225,7 @@ impl Config {
             memtable_budget_bytes: memtable_mib << 20,
             cache_bytes: cache_mib << 20,
             snapshots: self.snapshots.options(),
+            opening_threads: None,
         }
     }
 

@@ -199,6 +199,7 @@ mod tests {
             memtable_budget_bytes: 1 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let store = Arc::new(Store::open(disk.clone(), options, identity, &crate::node::table_specs(&state)).unwrap());
         memory.create_dir(Path::new("/node")).unwrap();

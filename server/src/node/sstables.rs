@@ -1,9 +1,4 @@
-//! The node's settings for its store's SSTables: the threads that open them at the start, and the format of new ones.
-
-use trefoil_meta::metadata::ClusterState;
-use trefoil_storage::store::Store;
-
-use super::tiny_store;
+//! The threads that open the SSTables of a node at its start.
 
 /// Opening a file waits for a few small reads, so more threads than cores are useful.
 const OPENING_THREADS_MAX: usize = 32;
@@ -22,15 +17,4 @@ pub(super) fn open_on_threads(files: usize, open: &(dyn Fn() + Sync)) {
             }
         }
     });
-}
-
-/// Lets the store write the newest format that the cluster level allows, and gives it the tables' options.
-pub(super) fn follow_level(store: &Store, state: &ClusterState) {
-    store.set_space_goals(state.tables().map(|table| (table.id, table.options.space_goal_percent())).collect());
-    store.set_compression(state.tables());
-    store.use_formats_of(state.level());
-
-    if tiny_store::is_on() {
-        store.use_tiny_blocks();
-    }
 }

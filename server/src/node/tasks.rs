@@ -99,7 +99,6 @@ impl Follower {
         let replication = self.shared.replication.clone();
         let set = spawn_blocking(move || {
             let store = replica.store();
-            super::sstables::follow_level(store, &next);
             store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
             store.table_lifecycle().set_tables(&specs)?;
             store.follow_bases(|table| next.loads().is_hydrating(table));

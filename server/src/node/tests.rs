@@ -69,6 +69,7 @@ async fn cluster_with(
             memtable_budget_bytes: 64 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         },
         compaction: crate::config::CompactionConfig::default().of_threads(),
         hints: crate::config::HintsConfig::default().bounds(),

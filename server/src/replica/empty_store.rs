@@ -20,6 +20,7 @@ pub(crate) fn store() -> Arc<Store> {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity(), &[]).expect("an empty store opens"))
 }

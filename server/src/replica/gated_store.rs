@@ -96,6 +96,7 @@ impl GatedVfs {
             memtable_budget_bytes: 64 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let spec = |number: u64| TableSpec {
             id: table(number),
@@ -103,6 +104,7 @@ impl GatedVfs {
             durability: Durability::Commit,
             lateness_s: 3_600,
             compaction: CompactionOptions::default(),
+            space: Default::default(),
             content: Default::default(),
             clustering: Vec::new(),
             columns: Vec::new(),

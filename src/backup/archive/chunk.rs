@@ -70,21 +70,14 @@ impl NextChunk {
             is_after_gap = true;
         };
 
+        let level = states.level();
         let (states, until) = states.next();
         let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();
         let is_cut = bytes >= CHUNK_BYTES || range.ends_at_damage;
         let told = if is_cut { last.told } else { closed.min(until).max(last.told) };
 
         let end = End { number: last.number + 1, to: range.to, told };
-        Ok(NextChunk {
-            end,
-            range,
-            states,
-            is_after_gap,
-            has_more: is_cut || until < closed,
-            checkpoint: None,
-            level: store.format_level(),
-        })
+        Ok(NextChunk { end, range, states, is_after_gap, has_more: is_cut || until < closed, checkpoint: None, level })
     }
 
     /// Adds a checkpoint of the logged batches that are open at the HLC time `now`, if one can be taken. Without it,

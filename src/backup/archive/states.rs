@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trefoil_meta::metadata::ClusterState;
+use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::{Corrupt, Error, Identity, Result, Stamp};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
@@ -53,6 +53,8 @@ struct Memory {
     known: Vec<Known>,
     /// The number of the newest state, whether it is archived or not.
     last: u64,
+    /// The level of the newest state since the start.
+    level: Option<Level>,
 }
 
 struct Known {
@@ -73,7 +75,7 @@ impl PendingStates {
         numbers.sort_unstable();
 
         let states = PendingStates { vfs, directory, identity, memory: Mutex::default() };
-        let mut memory = Memory { known: Vec::new(), last: numbers.last().copied().unwrap_or(0) };
+        let mut memory = Memory { known: Vec::new(), last: numbers.last().copied().unwrap_or(0), level: None };
         for number in numbers {
             match states.read(number) {
                 Ok(known) => memory.known.push(known),
@@ -130,6 +132,7 @@ impl PendingStates {
         on_change: impl FnOnce(&ClusterState) -> Result<()>,
     ) -> Result<()> {
         let mut memory = self.memory.lock();
+        memory.level = Some(state.level());
         // After a restart, the node applies the state again that was in force when it stopped.
         if memory.known.last().is_some_and(|last| last.state.epoch() == state.epoch()) {
             return Ok(());
@@ -171,6 +174,11 @@ impl PendingStates {
         file.sync()?;
         self.vfs.rename(&temporary, &self.path(number))?;
         self.vfs.sync_dir(&self.directory)
+    }
+
+    /// The cluster level whose formats the next chunk may use.
+    pub(super) fn level(&self) -> Level {
+        self.memory.lock().level.unwrap_or(Level::RELEASED)
     }
 
     /// Returns the states for the next chunk, and the limit for its closed timestamp. After that time a state is in

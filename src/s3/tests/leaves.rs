@@ -27,8 +27,6 @@ fn options() -> BuilderOptions {
         columns: Vec::new(),
         vnode_bits: VnodeBits::DEFAULT,
         stamps: (Stamp(0), Stamp(0)),
-        expected_partitions: 0,
-        expected_rows: 0,
         block_bytes: 1,
     }
 }
@@ -43,7 +41,7 @@ fn paged_file() -> Bytes {
     let key = |number: u32| PartitionKey::from_bytes(Bytes::copy_from_slice(&number.to_be_bytes()));
     let (vfs, mut keys): (_, Vec<_>) = (disk(), (0..PARTITIONS).map(key).collect());
     keys.sort();
-    let mut builder = Builder::create_with(&vfs, options(), Some(Paging::DEFAULT)).unwrap();
+    let mut builder = Builder::create(&vfs, options(), Paging::DEFAULT).unwrap();
     for key in keys {
         let deletion = Some(Deletion { timestamp: Timestamp(1), ldt_s: 1 });
         builder.add(&Fragment::Partition(PartitionHeader { key, deletion, static_row: None })).unwrap();
@@ -71,7 +69,7 @@ fn a_scan_and_a_copy_fetch_many_leaves_at_once() {
     assert!(objects.fetched().1 <= 15, "{:?}", objects.fetched());
 
     let (objects, file) = open();
-    let copy = BlockCopy::create_with(&disk(), &file, &[TokenRange::ALL], options(), Some(Paging::DEFAULT));
+    let copy = BlockCopy::create(&disk(), &file, &[TokenRange::ALL], options(), Paging::DEFAULT);
     let mut copy = copy.unwrap().unwrap();
     for piece in objects.ahead(&path, copy.pieces()).unwrap() {
         copy.add(piece.unwrap()).unwrap();

@@ -9,11 +9,9 @@
 //! **Invariant:** a partition is never split (tests `b049_*`). Files end between partitions, where no range tombstone
 //! is open.
 
-use std::ops::Range;
-
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::sink::Sink;
-use trefoil_model::{Bound, Deletion, Error, PartitionHeader, Result, Stream, Token, Vnode, VnodeBits};
+use trefoil_model::{Bound, Deletion, Error, PartitionHeader, Result, Stream, Token, VnodeBits};
 
 use crate::sstable::{Builder, SstableMeta};
 
@@ -53,15 +51,11 @@ impl Cut {
     }
 
     /// The vnodes that a file can cover if it begins in vnode `first`.
-    pub fn shard(&self, first: Vnode) -> Range<u32> {
+    #[cfg(test)]
+    pub(super) fn shard(&self, first: trefoil_model::Vnode) -> std::ops::Range<u32> {
         let run_bits = self.bits.bits().saturating_sub(self.shard_bits);
         let begin = first.0 >> run_bits << run_bits;
         first.0..begin + (1 << run_bits)
-    }
-
-    /// The number of shards per vnode.
-    pub(crate) fn shards_per_vnode(&self) -> u64 {
-        1 << self.shard_bits.saturating_sub(self.bits.bits())
     }
 
     /// Whether a file of `bytes` bytes, whose last partition has the token `last`, must end before the token `next`.
@@ -77,7 +71,7 @@ impl Cut {
 /// A sink that writes a sequence of SSTables. After an error, the caller must remove the files that were started.
 pub struct Outputs<'a> {
     cut: Cut,
-    begin: &'a mut dyn FnMut(Vnode) -> Result<Builder>,
+    begin: &'a mut dyn FnMut() -> Result<Builder>,
     finished: Vec<SstableMeta>,
     /// The file being written, and the token of its last partition.
     present: Option<(Builder, Token)>,
@@ -87,7 +81,7 @@ pub struct Outputs<'a> {
 
 impl<'a> Outputs<'a> {
     /// Creates the sink. `begin` is called to start each file.
-    pub fn new(cut: Cut, begin: &'a mut dyn FnMut(Vnode) -> Result<Builder>) -> Outputs<'a> {
+    pub fn new(cut: Cut, begin: &'a mut dyn FnMut() -> Result<Builder>) -> Outputs<'a> {
         Outputs { cut, begin, finished: Vec::new(), present: None, waiting: None }
     }
 
@@ -109,7 +103,7 @@ impl<'a> Outputs<'a> {
         let ends = |(builder, last): &(Builder, Token)| self.cut.ends_before(token, *last, builder.bytes());
         if self.present.as_ref().is_none_or(ends) {
             self.finish_present()?;
-            self.present = Some(((self.begin)(self.cut.bits.vnode(token))?, token));
+            self.present = Some(((self.begin)()?, token));
         }
 
         let Some((builder, last)) = &mut self.present else { return Ok(()) };
@@ -155,7 +149,7 @@ impl Sink for Outputs<'_> {
 pub fn write(
     stream: &mut impl Stream<EncodedRow>,
     cut: Cut,
-    begin: &mut dyn FnMut(Vnode) -> Result<Builder>,
+    begin: &mut dyn FnMut() -> Result<Builder>,
 ) -> Result<Vec<SstableMeta>> {
     let mut outputs = Outputs::new(cut, begin);
     while let Some(fragment) = stream.next()? {

@@ -66,23 +66,17 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Begins a file of format 3.
-    pub fn create(vfs: &dyn Vfs, options: BuilderOptions) -> Result<Builder> {
-        Builder::create_with(vfs, options, None)
-    }
-
-    /// Like `create`, but begins a file of format 4 or later if `paging` is given. These formats need no expected counts.
-    pub fn create_with(vfs: &dyn Vfs, options: BuilderOptions, paging: Option<Paging>) -> Result<Builder> {
+    /// Begins a file.
+    pub fn create(vfs: &dyn Vfs, options: BuilderOptions, paging: Paging) -> Result<Builder> {
         Ok(Builder {
-            output: Output::create(vfs, &options, paging)?,
+            output: Output::create(vfs, &options, paging.version())?,
             order: Order::default(),
             block: BlockBuilder::default(),
             partition: None,
             entry: Vec::new(),
             stored: Vec::new(),
-            compressor: Compressor::new(paging.map(|paging| paging.compression).unwrap_or_default())
-                .with_small_blocks(paging.and_then(|paging| paging.small_blocks)),
-            indexer: Indexer::new(&options, paging),
+            compressor: Compressor::new(paging.compression).with_small_blocks(paging.small_blocks),
+            indexer: Indexer::new(paging),
             stats: Stats::new(options.table, options.stamps, options.columns.clone()),
             vnodes: VnodeBuilder::new(options.vnode_bits),
             first: None,
@@ -119,8 +113,8 @@ impl Builder {
         self.leave_partition();
         self.cut_block()?;
 
-        let [first, second] = self.indexer.finish(self.compressor.dictionary(), &mut self.output)?;
-        let parts = [first, second, self.stats.encode(), self.vnodes.finish().encode()];
+        let [root, summary] = self.indexer.finish(self.compressor.dictionary(), &mut self.output)?;
+        let parts = [root, summary, self.stats.encode(), self.vnodes.finish().encode()];
         self.output.finish(&self.options, parts.each_ref().map(Vec::as_slice))
     }
 
@@ -317,10 +311,9 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Creates the file and writes its header, which is that of a paged format if `paging` is given.
-    pub(super) fn create(vfs: &dyn Vfs, options: &BuilderOptions, paging: Option<Paging>) -> Result<Output> {
+    /// Creates the file and writes its header.
+    pub(super) fn create(vfs: &dyn Vfs, options: &BuilderOptions, version: u32) -> Result<Output> {
         let id = options.id;
-        let version = paging.map_or(format::RESIDENT_VERSION, Paging::version);
         let file = vfs.create(&options.directory.join(file_name(id)))?;
         let buffer = Vec::with_capacity(WRITE_BYTES);
         let mut output = Output { file, id, version, buffer, offset: 0, synced: 0, hasher: Sha256::new() };

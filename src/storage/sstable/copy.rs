@@ -85,31 +85,18 @@ impl Piece {
 }
 
 impl BlockCopy {
-    /// Begins a copy, in format 3, of the data that `source` holds in `tokens`, which ascend and do not overlap.
-    /// Returns `None` if there is no such data. The expected counts in `options` are ignored.
+    /// Begins a copy of the data that `source` holds in `tokens`, which ascend and do not overlap. Returns `None` if
+    /// there is no such data.
     pub fn create(
         vfs: &dyn Vfs,
         source: &Arc<Sstable>,
         tokens: &[TokenRange],
         options: BuilderOptions,
-    ) -> Result<Option<BlockCopy>> {
-        BlockCopy::create_with(vfs, source, tokens, options, None)
-    }
-
-    /// Like `create`, but writes format 4 or later if `paging` is given.
-    pub fn create_with(
-        vfs: &dyn Vfs,
-        source: &Arc<Sstable>,
-        tokens: &[TokenRange],
-        options: BuilderOptions,
-        paging: Option<Paging>,
+        paging: Paging,
     ) -> Result<Option<BlockCopy>> {
         let wanted = Wanted(tokens.to_vec());
         let mut index = IndexCursor::new(Fetch::Bypass);
-        let keeps_format = match paging {
-            Some(paging) => (format::PAGED_VERSION..=paging.version()).contains(&source.version),
-            None => source.resident().is_some(),
-        };
+        let keeps_format = (format::PAGED_VERSION..=paging.version()).contains(&source.version);
         let is_whole = keeps_format && wanted.covers_whole_file(source, &options);
 
         let pieces = wanted.pieces(source, &mut index, if is_whole { 0 } else { GAP_BYTES })?;
@@ -118,11 +105,10 @@ impl BlockCopy {
         }
 
         let way = if is_whole {
-            Mode::Whole(Box::new(Whole { output: Output::create(vfs, &options, paging)?, options, leaves: 0 }))
+            let output = Output::create(vfs, &options, paging.version())?;
+            Mode::Whole(Box::new(Whole { output, options, leaves: 0 }))
         } else {
-            let (expected_partitions, expected_rows) = wanted.contents(source);
-            let options = BuilderOptions { expected_partitions, expected_rows, ..options };
-            Mode::Part(Box::new(Builder::create_with(vfs, options, paging)?))
+            Mode::Part(Box::new(Builder::create(vfs, options, paging)?))
         };
         Ok(Some(BlockCopy { source: source.clone(), index, wanted, pieces: pieces.into(), way }))
     }
@@ -204,9 +190,9 @@ impl Whole {
         let stamps = options.stamps;
         let columns = options.columns.clone();
         let stats = Stats { table, stamps, columns, ..source.stats.clone() }.encode();
-        let [first, second] = source.index_sections(index, output.version())?;
+        let [root, summary] = source.index_sections(index, output.version())?;
         let vnodes = source.read_vnodes()?.encode();
-        output.finish(&options, [&first[..], &second[..], &stats[..], &vnodes[..]])
+        output.finish(&options, [&root[..], &summary[..], &stats[..], &vnodes[..]])
     }
 }
 
@@ -309,18 +295,7 @@ impl Wanted {
             let range = self.range_from(Token(first)).filter(|range| range.contains(Token(first)));
             range.is_some_and(|range| range.contains(up_to.unwrap_or(Token(i64::MAX))))
         };
-        source.version >= format::SECTIONS_SINCE && bits == options.vnode_bits && source.held.iter().all(is_within)
-    }
-
-    /// An upper estimate of the wanted partitions and rows.
-    fn contents(&self, source: &Sstable) -> (u64, u64) {
-        let is_touched = |vnode| {
-            let TokenRange { after, up_to } = source.held.bits.range(vnode);
-            let range = self.range_from(Token(after.map_or(i64::MIN, |after| after.0 + 1)));
-            range.is_some_and(|range| range.after < Some(up_to.unwrap_or(Token(i64::MAX))))
-        };
-        let spans = source.held.contents().filter(|span| is_touched(span.vnode));
-        spans.fold((0, 0), |(partitions, rows), span| (partitions + span.partitions, rows + span.rows))
+        bits == options.vnode_bits && source.held.iter().all(is_within)
     }
 
     /// Copies the wanted data of one block of `source`. The builder must already have all wanted data before that
@@ -343,9 +318,7 @@ impl Wanted {
             (Fit::Not, _) => {
                 return Err(source.corrupt(format!("block {number} continues a partition that has no header")));
             }
-            (Fit::AsItStands, Share::All) if source.version >= format::BLOCKS_SINCE => {
-                builder.adopt(&block, &body, index.dictionary_for(source, &body)?)
-            }
+            (Fit::AsItStands, Share::All) => builder.adopt(&block, &body, index.dictionary_for(source, &body)?),
             _ => self.copy_entries(&block, builder),
         };
 

@@ -1,19 +1,14 @@
 //! An estimate of how much of a table's SSTables is rows that another of its SSTables also holds.
 //!
-//! Nothing is read from the disk. Where indexes are resident, the first key of each block is a sample of a file's rows,
-//! weighted by size, and is looked up in the bloom filters of the larger files. A paged file instead keeps its lowest
-//! row hashes in memory: below a common limit, these are the same sample of rows in every file. Rows that are in files
-//! of both kinds count as distinct.
-
-use std::cmp::Reverse;
+//! Nothing is read from the disk. A paged file keeps its lowest row hashes in memory: below a common limit, these are
+//! the same sample of rows in every file. Older files are compared only with each other (`legacy/duplicates.rs`), so
+//! rows that are in files of both kinds count as distinct.
 
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::cold::ColdSort;
 use trefoil_model::{Result, Stamp};
 
 use super::bloom::mix;
-use super::filter::RowHash;
-use super::index::IndexEntry;
+use super::legacy;
 use super::reader::{FileIndex, Sstable};
 
 /// The maximum number of row hashes that a paged file keeps.
@@ -24,10 +19,6 @@ const COMPARED_HASHES: u64 = 1_024;
 
 /// A file's sample is scaled to the file's size if at least this many hashes are expected in it.
 const SCALED_HASHES_MIN: f64 = 3.0;
-
-/// The number of keys sampled for one estimate, shared among the files by size. If there are more files than this, only
-/// this many are examined, and each stands for its neighbours in size.
-const SAMPLES: u64 = 256;
 
 /// The lowest hashes of a file's rows, ascending.
 #[derive(Default)]
@@ -154,7 +145,7 @@ fn merged_bytes(files: &[&Sstable], size: RowSize) -> u64 {
             FileIndex::Paged(sections) => paged.push((file, &sections.summary.sample)),
         }
     }
-    by_filters(resident) + by_samples(&paged, size)
+    legacy::distinct_bytes(resident) + by_samples(&paged, size)
 }
 
 fn by_samples(files: &[(&Sstable, &Sample)], size: RowSize) -> u64 {
@@ -176,41 +167,4 @@ fn by_samples(files: &[(&Sstable, &Sample)], size: RowSize) -> u64 {
     let all: u128 = sampled.iter().map(|copy| copy.weight).sum();
     let merged: u128 = sampled.chunk_by(|a, b| a.hash == b.hash).map(|copies| size.merged_weight(copies)).sum();
     total_bytes - (u128::from(total_bytes) * (all - merged) / all.max(1)) as u64
-}
-
-fn by_filters(mut files: Vec<&Sstable>) -> u64 {
-    files.cold_sort_by_key(|file| (Reverse(file.bytes), file.id));
-    let total_bytes = files.iter().map(|file| file.bytes).sum::<u64>().max(1);
-    let step = files.len().div_ceil(SAMPLES as usize).max(1);
-
-    let distinct = files.chunks(step).zip((0..).step_by(step)).map(|(group, at)| {
-        let (file, bytes) = (group[0], group.iter().map(|file| file.bytes).sum::<u64>());
-        let larger: Vec<&Sstable> = files[..at].iter().copied().filter(|other| may_share_rows(file, other)).collect();
-
-        let blocks = u64::from(file.blocks());
-        let samples = SAMPLES.saturating_mul(bytes).div_ceil(total_bytes).min(blocks);
-        if larger.is_empty() || samples == 0 {
-            return bytes;
-        }
-
-        let entries = (0..samples).filter_map(|sample| file.resident()?.entry((sample * blocks / samples) as u32).ok());
-        let duplicates = entries.filter(|entry| larger.iter().any(|other| may_hold(other, entry))).count() as u64;
-        bytes - bytes.saturating_mul(duplicates) / samples
-    });
-    distinct.sum()
-}
-
-/// Whether the partition ranges and the clustering ranges of two files overlap.
-fn may_share_rows(one: &Sstable, other: &Sstable) -> bool {
-    fn are_disjoint<T: Ord>(one: Option<&(T, T)>, other: Option<&(T, T)>) -> bool {
-        one.zip(other).is_some_and(|(one, other)| one.1 < other.0 || other.1 < one.0)
-    }
-    !are_disjoint(one.stats.keys.as_ref(), other.stats.keys.as_ref())
-        && !are_disjoint(one.stats.clustering.as_ref(), other.stats.clustering.as_ref())
-}
-
-/// Whether `file` may hold the row that a block starts with; for a block that starts with a partition, that partition.
-fn may_hold(file: &Sstable, entry: &IndexEntry<'_>) -> bool {
-    let components = entry.place.split_last().map_or(&[][..], |(_, components)| components);
-    file.resident().is_some_and(|leaf| leaf.filter.may_hold_row(entry.token, RowHash::new(entry.token, components)))
 }

@@ -6,8 +6,8 @@
 //! section  offset u64 | length u64 | crc32 u32 over the file's uuid and the section's bytes
 //! ```
 //!
-//! The sections are the index, the bloom filter, the statistics and the vnode directory. In version 4 the first two are
-//! the root and the summary instead (`leaf.rs`).
+//! The sections are the root and the summary (`leaf.rs`), the statistics and the vnode directory. Up to version 3 the
+//! first two are the index and the bloom filter instead (`legacy/`).
 //!
 //! Blocks, leaves and sections fill the space between the header and the footer without gaps, so every byte is covered
 //! by a checksum. Each checksum starts with the file's UUID, so data from another file never validates.
@@ -22,26 +22,17 @@ use uuid::Uuid;
 /// The newest version.
 pub(super) const VERSION: u32 = DICTIONARY_VERSION;
 
-/// The version that may have a dictionary for its zstd blocks. It needs cluster level 6.
+/// The version of files with zstd blocks. It may have a dictionary for them.
 pub(super) const DICTIONARY_VERSION: u32 = 6;
 
-/// The version that may have zstd blocks, which older builds would take for damage. It needs cluster level 4.
+/// The first version that may have zstd blocks. It is only read.
 pub(super) const ZSTD_VERSION: u32 = 5;
 
-/// The first version whose index and filter are paged. It needs cluster level 3.
+/// The version of files without zstd blocks, and the first whose index and filter are paged.
 pub(super) const PAGED_VERSION: u32 = 4;
-
-/// The version written below cluster level 3. Its index and filter stay in memory, like those of older versions.
-pub(super) const RESIDENT_VERSION: u32 = 3;
 
 /// The first version. Its filters have keys only for partitions.
 pub(super) const OLDEST_VERSION: u32 = 1;
-
-/// The first version whose index, filter and statistics can be copied unchanged into a new file.
-pub(super) const SECTIONS_SINCE: u32 = 2;
-
-/// The first version whose blocks can be copied unchanged into a new file.
-pub(super) const BLOCKS_SINCE: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"TRFLSST1";
 

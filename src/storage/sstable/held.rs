@@ -2,7 +2,7 @@
 //!
 //! A directory takes 40 bytes per vnode, and a file can span the whole ring. This form has the exact set of vnodes as a
 //! bitmap, and the counts of partitions and rows summed over groups of consecutive ones. The counts serve only as
-//! estimates: of sizes, and of the room that a new filter needs.
+//! estimates of sizes.
 
 use std::iter::successors;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The paged index and filter of format 4: leaves, their root, and the summary.
+//! The paged index and filter: leaves, their root, and the summary.
 //!
 //! ```text
 //! file      header | block ... | leaf ... | block ... | leaf ... | root | summary | statistics | directory | footer
@@ -22,7 +22,7 @@ use trefoil_model::storage_options::Compression;
 
 use super::duplicates::Sample;
 use super::filter::{Filter, Granularity};
-use super::format::{DICTIONARY_VERSION, PAGED_VERSION, ZSTD_VERSION};
+use super::format::{DICTIONARY_VERSION, PAGED_VERSION};
 use super::index::{Index, IndexEntry};
 
 /// How a builder divides the index and filter of a file, and compresses its blocks.
@@ -45,14 +45,16 @@ impl Paging {
     /// For tests: about two blocks per leaf, and three leaves per run.
     pub const TINY: Paging = Paging { leaf_bytes: 50, run_bytes: 300, ..Paging::DEFAULT };
 
-    /// The layout that a node uses for old data, from cluster level 4.
-    pub const ZSTD: Paging = Paging::DEFAULT.with_compression(Compression::Zstd);
+    /// Zstd in large blocks only, as a baseline for [`Paging::SMALL_BLOCKS`].
+    #[cfg(test)]
+    pub(super) const ZSTD: Paging = Paging::DEFAULT.with_compression(Compression::Zstd);
 
     /// For tests: like [`Paging::TINY`], and a file of a few rows has a dictionary.
     pub const TINY_ZSTD: Paging = Paging::TINY.with_compression(Compression::Zstd).with_small_blocks(SmallBlocks::TINY);
 
-    /// The layout that a node uses for old data, from cluster level 6.
-    pub const SMALL_BLOCKS: Paging = Paging::ZSTD.with_small_blocks(SmallBlocks::DEFAULT);
+    /// The layout that a node uses for old data.
+    pub const SMALL_BLOCKS: Paging =
+        Paging::DEFAULT.with_compression(Compression::Zstd).with_small_blocks(SmallBlocks::DEFAULT);
 
     pub(crate) const fn with_compression(self, compression: Compression) -> Paging {
         Paging { compression, ..self }
@@ -66,10 +68,9 @@ impl Paging {
 
     /// The format version of such a file.
     pub(super) fn version(self) -> u32 {
-        match (self.compression, self.small_blocks) {
-            (Compression::Zstd, Some(_)) => DICTIONARY_VERSION,
-            (Compression::Zstd, None) => ZSTD_VERSION,
-            _ => PAGED_VERSION,
+        match self.compression {
+            Compression::Zstd => DICTIONARY_VERSION,
+            Compression::Off | Compression::Lz4 => PAGED_VERSION,
         }
     }
 }

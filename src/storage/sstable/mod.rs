@@ -1,9 +1,10 @@
 //! SSTables (sorted string tables): the immutable files written by flushes and compactions.
 //!
 //! ```text
-//! file        header | block ... | index | bloom filter | statistics | vnode directory | footer
+//! file        header | block ... | leaf ... | root | summary | statistics | vnode directory | footer
 //! header      magic, version, the file's uuid, crc                                          format.rs
 //! block       body, compressed (codec/compress.rs) | crc32 u32, bound to uuid and offset    block.rs
+//! leaf        the index and the filter of consecutive blocks                                leaf.rs
 //! index       per block: token, key and place of its first entry; offset, length            index.rs
 //! filter      ten bits for each partition and row, in lines of 64 bytes                     filter.rs, bloom.rs
 //! statistics  counts and bounds                                                             stats.rs
@@ -11,9 +12,10 @@
 //! footer      offset, length and crc of each section, crc, magic                            format.rs
 //! ```
 //!
-//! That is format 3, whose index and filter stay in memory. Format 4 divides both into leaves under a root (`leaf.rs`),
-//! which are paged through the block cache. `read/cursor.rs` hides the difference from readers. Format 5 is format 4
-//! that may have zstd blocks. Format 6 may also have a dictionary, with which these blocks can be small.
+//! That is format 4. Its root and leaves are paged through the block cache. Format 6 may also have zstd blocks, and a
+//! dictionary with which these blocks can be small. The other formats are only read: format 5 is format 6 without a
+//! dictionary, and formats 1 to 3 (`legacy/`) keep their index and filter in memory. `read/cursor.rs` hides the
+//! difference from readers.
 //!
 //! ```text
 //! partition, scan ──► rows ──► blocks ──► block cache ──► file ◄── read_ahead ◄── sequential    (bypasses the cache)
@@ -40,6 +42,7 @@ mod index;
 mod intact;
 mod interpolation;
 mod leaf;
+mod legacy;
 mod order;
 mod partitions;
 mod read;
@@ -64,6 +67,8 @@ pub(crate) use self::duplicates::{bytes_per_copy, distinct_bytes, overwritten_by
 pub use self::filter::RowHash;
 pub(crate) use self::held::VnodeContents;
 pub use self::leaf::Paging;
+#[cfg(test)]
+pub(crate) use self::legacy::fixture::write_format_3;
 pub use self::partitions::PartitionWatch;
 pub(crate) use self::read::entries::{Entries, EntryReader};
 pub use self::read::large_blocks::observe_large_blocks;
@@ -148,10 +153,6 @@ pub struct BuilderOptions {
     pub vnode_bits: VnodeBits,
     /// The lowest and highest HLC timestamps of the records whose data it holds.
     pub stamps: (Stamp, Stamp),
-    /// The number of partitions that the filter is sized for. An overestimate is better than an underestimate.
-    pub expected_partitions: u64,
-    /// The number of rows that the filter is sized for.
-    pub expected_rows: u64,
     /// The size at which a block is full, in bytes before compression; usually [`BLOCK_BYTES`]. A larger row makes a
     /// larger block.
     pub block_bytes: usize,

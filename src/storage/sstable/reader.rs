@@ -11,17 +11,16 @@ use uuid::Uuid;
 
 use super::block::Block;
 use super::cache::BlockCache;
-use super::filter::{Filter, Granularity};
 use super::format::{self, BLOCK_CRC_BYTES, FOOTER_BYTES, HEADER_BYTES, Section};
 use super::held::HeldVnodes;
-use super::index::{Index, IndexEntry};
+use super::index::IndexEntry;
 use super::leaf::{Leaf, Root, Summary};
 use super::read::cursor::{Fetch, IndexCursor};
 use super::read::{large_blocks, nonblocking};
 use super::sizes::SizeSample;
 use super::stats::Stats;
 use super::vnodes::VnodeDirectory;
-use super::{Access, BLOCK_BYTES_MAX};
+use super::{Access, BLOCK_BYTES_MAX, legacy};
 use crate::vfs::{File, Vfs};
 
 /// The maximum number of groups of vnodes whose counts a paged file keeps in memory.
@@ -90,15 +89,12 @@ impl Sstable {
 
         let [first, second, stats, vnodes] = sections;
         let blocks_end = first.offset;
-        let is_paged = version > format::RESIDENT_VERSION;
+        let is_paged = version >= format::PAGED_VERSION;
         let index = if is_paged {
             let summary = section(&*file, path, id, second, |bytes| Summary::decode(bytes, version, first.len))?;
             FileIndex::Paged(Paged { root: first, dictionary: second, vnodes, summary, large_root: OnceLock::new() })
         } else {
-            let index = section(&*file, path, id, first, |bytes| Index::open(bytes, blocks_end))?;
-            let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
-            let filter = section(&*file, path, id, second, |bytes| Filter::open(bytes, knows))?;
-            FileIndex::Resident(Leaf { first: 0, index, filter })
+            FileIndex::Resident(legacy::read_leaf(&*file, path, id, version, sections)?)
         };
 
         let stats = section(&*file, path, id, stats, |bytes| Stats::decode(bytes, version))?;
@@ -235,17 +231,15 @@ impl Sstable {
         }
     }
 
-    /// The bytes of the first two sections: the index and the filter, or the root and the summary. They are for a
-    /// copy of this `version`, which is not older.
-    pub(super) fn index_sections(&self, index: &mut IndexCursor, version: u32) -> Result<[Cow<'_, [u8]>; 2]> {
-        Ok(match &self.index {
-            FileIndex::Resident(leaf) => [Cow::Borrowed(leaf.index.bytes()), Cow::Borrowed(leaf.filter.bytes())],
-            FileIndex::Paged(paged) => {
-                let root = self.read_section(paged.root, |bytes| Ok(bytes.to_vec()))?;
-                let summary = paged.summary.encode(version, index.dictionary(self)?.map(Dictionary::bytes));
-                [Cow::Owned(root), Cow::Owned(summary)]
-            }
-        })
+    /// The bytes of a paged file's root and summary. They are for a copy of this `version`, which is not older.
+    pub(super) fn index_sections(&self, index: &mut IndexCursor, version: u32) -> Result<[Vec<u8>; 2]> {
+        let FileIndex::Paged(paged) = &self.index else {
+            return Err(Error::invalid("SSTable copy", "only a paged file can be copied whole"));
+        };
+
+        let root = self.read_section(paged.root, |bytes| Ok(bytes.to_vec()))?;
+        let summary = paged.summary.encode(version, index.dictionary(self)?.map(Dictionary::bytes));
+        Ok([root, summary])
     }
 
     /// Reads the root from the file.
@@ -407,7 +401,7 @@ fn read_at(file: &dyn File, offset: u64, len: usize) -> Result<Bytes> {
     Ok(buffer.into())
 }
 
-fn section<T>(
+pub(super) fn section<T>(
     file: &dyn File,
     path: &Path,
     id: Uuid,

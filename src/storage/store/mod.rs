@@ -32,7 +32,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, Order, TableId, Type};
+use trefoil_model::storage_options::Compression;
+use trefoil_model::{
+    ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, Order, TableId, TableOptions, Type,
+};
 
 use crate::commitlog::CommitLog;
 use crate::snapshot::TableLabel;
@@ -126,7 +129,13 @@ pub struct StoreOptions {
     pub cache_bytes: u64,
     /// When snapshots of dropped and truncated tables are taken and removed.
     pub snapshots: SnapshotOptions,
+    /// The threads that open the SSTables at the start. Without them, the calling thread opens all files.
+    pub opening_threads: Option<OpeningThreads>,
 }
+
+/// Gets the number of SSTables and a function that opens them. It may run that function on any number of threads at
+/// once, and returns when all of them have finished.
+pub type OpeningThreads = fn(usize, &(dyn Fn() + Sync));
 
 /// The parts of a table's definition that the store needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,6 +150,8 @@ pub struct TableSpec {
     pub lateness_s: u32,
     /// How its files are compacted.
     pub compaction: CompactionOptions,
+    /// How much CPU time is spent to save disk space.
+    pub space: SpaceOptions,
     /// Whether the table has all its data, or is still being loaded.
     pub content: Content,
     /// The types and orders of the clustering columns, which determine whether a read is of a single row.
@@ -152,6 +163,28 @@ pub struct TableSpec {
     pub live: Option<LiveColumns>,
     /// The table's name and definition, which are recorded in snapshots.
     pub label: TableLabel,
+}
+
+/// The table options that trade CPU time for disk space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpaceOptions {
+    /// The compression of new files. `None` leaves the choice to the store.
+    pub compression: Option<Compression>,
+    /// The disk space that compaction aims to stay below, in percent of the live data. `None` turns that off.
+    pub goal_percent: Option<u32>,
+}
+
+impl SpaceOptions {
+    /// The choices in a table's options.
+    pub fn of(options: &TableOptions) -> SpaceOptions {
+        SpaceOptions { compression: options.compression(), goal_percent: options.space_goal_percent() }
+    }
+}
+
+impl Default for SpaceOptions {
+    fn default() -> SpaceOptions {
+        SpaceOptions::of(&TableOptions::default())
+    }
 }
 
 /// Whether a table has all its data.
@@ -226,7 +259,6 @@ pub struct Store {
     flushing: Mutex<()>,
     compacting: Compacting,
     reclaimer: Reclaimer,
-    space_goals: compaction::space_goal::SpaceGoals,
     /// Whether rewrites that drop foreign data must wait.
     is_moving: AtomicBool,
     flushes: AtomicU64,

@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::level::Level;
 use trefoil_model::{Corrupt, Error, Identity, Result, TableId};
 
 use super::changed_rows::ChangedRows;
@@ -45,24 +44,9 @@ impl Store {
     /// directory of another node or cluster, reads the manifest, replays and syncs the log, and removes unlisted files.
     ///
     /// Records of tables that are not in `tables` are skipped, unless the manifest knows the table. Such a table was
-    /// dropped meanwhile, and is removed as `TableLifecycle::set_tables` describes. The store writes the newest
-    /// formats.
+    /// dropped meanwhile, and is removed as `TableLifecycle::set_tables` describes.
     pub fn open(vfs: Arc<dyn Vfs>, options: StoreOptions, identity: Identity, tables: &[TableSpec]) -> Result<Store> {
-        Store::open_in_parallel(vfs, options, identity, tables, Level::NEWEST, |_, _| {})
-    }
-
-    /// As [`Store::open`], but the store writes the formats of `level`, and other threads may open the SSTables.
-    /// `helpers` gets the number of files and a function. It may run that function on any number of threads at once,
-    /// and returns when all of them have finished.
-    pub fn open_in_parallel(
-        vfs: Arc<dyn Vfs>,
-        options: StoreOptions,
-        identity: Identity,
-        tables: &[TableSpec],
-        level: Level,
-        helpers: impl FnOnce(usize, &(dyn Fn() + Sync)),
-    ) -> Result<Store> {
-        let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes, level);
+        let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes);
         vfs.create_dir(files.directory())?;
         let lock = vfs.lock(&identity::lock_path(&options.directory))?;
         let mut manifest = open_manifest(&vfs, &options.directory, &identity)?;
@@ -70,7 +54,7 @@ impl Store {
         let dropped = table_lifecycle::dropped(manifest.state(), tables);
         let all: Vec<TableSpec> = tables.iter().cloned().chain(dropped).collect();
         let are_all_present = files.are_all_present(&manifest)?;
-        let opened = files.open_all(manifest.state(), helpers)?;
+        let opened = files.open_all(manifest.state(), options.opening_threads)?;
 
         let memory = Memory {
             tables: ArcSwap::default(),
@@ -111,7 +95,6 @@ impl Store {
             flushing: Mutex::new(()),
             compacting: Compacting::default(),
             reclaimer: Default::default(),
-            space_goals: Default::default(),
             is_moving: AtomicBool::new(true),
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),

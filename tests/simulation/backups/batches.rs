@@ -248,6 +248,7 @@ fn open(disk: &Arc<MemoryVfs>, point: PointInTime<'_>, tables: &[(TableId, Table
         cache_bytes: 64 << 10,
         log_kept_bytes_max: 0,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let identity =
         Identity { cluster: Uuid::from_u128(2), node: node_id(0), vnode_bits: point.state.ring().vnode_bits() };

@@ -150,6 +150,7 @@ fn open(state: &ClusterState, disk: &MemoryVfs) -> Store {
         cache_bytes: 64 << 10,
         log_kept_bytes_max: 0,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let mut specs = specs(state);
     specs

@@ -186,6 +186,7 @@ impl World<'_> {
             cache_bytes: 64 << 10,
             log_kept_bytes_max: 0,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity =
             Identity { cluster: self.state.cluster(), node: node_id(at), vnode_bits: self.state.ring().vnode_bits() };

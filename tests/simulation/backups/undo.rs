@@ -112,6 +112,7 @@ impl Undo<'_> {
             cache_bytes: 64 << 10,
             log_kept_bytes_max: 0,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let state = self.state;
         let identity = Identity { cluster: state.cluster(), node: node_id(0), vnode_bits: state.ring().vnode_bits() };

@@ -152,7 +152,6 @@ impl World {
     pub fn commit(&mut self, entry: &Entry) {
         self.state = applied(&self.state, entry).0;
         for replica in &self.replicas {
-            replica.store.use_formats_of(self.state.level());
             replica.store.table_lifecycle().set_tables(&specs(&self.state)).unwrap();
             replica.store.purge_rules().set_purge_gates(|table| self.state.purge_gate(table));
         }
@@ -382,11 +381,11 @@ impl Replica {
             cache_bytes: 1 << 20,
             log_kept_bytes_max: 0,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity =
             Identity { cluster: Uuid::from_u128(1), node: node_id(at), vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(disk.clone()), options, identity, &specs(state)).unwrap();
-        store.use_formats_of(state.level());
         store.purge_rules().set_purge_gates(|table| state.purge_gate(table));
         let sessions = Sessions::with_limits(limits);
         Replica { disk, store, sessions, purged: Stamp(0), lost: None, is_down: false, is_disk_full: false }

@@ -283,6 +283,7 @@ fn store(state: &ClusterState) -> Store {
         memtable_budget_bytes: 8 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let store = Store::open(Arc::new(MemoryVfs::new()), options, identity(state), &specs(state)).unwrap();
     store.indexer().set_indexes(state.tables());

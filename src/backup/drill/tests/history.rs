@@ -79,6 +79,7 @@ fn spec(id: TableId, keyspace: KeyspaceId, live: Option<LiveColumns>) -> TableSp
         durability: Durability::Commit,
         lateness_s: LATENESS_S,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Content::Whole,
         live,
         clustering: CLUSTERING.to_vec(),
@@ -99,6 +100,7 @@ impl History {
             memtable_budget_bytes: 64 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let store = Arc::new(Store::open(vfs.clone(), options, identity, &[spec(TABLE, keyspace, None)]).unwrap());
         // No other replica needs the log, so only a drill retains it.

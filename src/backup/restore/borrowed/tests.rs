@@ -88,6 +88,7 @@ fn open(state: &ClusterState, node: NodeId, keyspace: KeyspaceId) -> Store {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let spec = TableSpec {
         id: TABLE,
@@ -95,6 +96,7 @@ fn open(state: &ClusterState, node: NodeId, keyspace: KeyspaceId) -> Store {
         durability: Durability::Commit,
         lateness_s: 1,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Content::Whole,
         live: None,
         clustering: CLUSTERING.to_vec(),

@@ -48,6 +48,7 @@ fn spec(content: Content) -> TableSpec {
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content,
         live: None,
         clustering: CLUSTERING.to_vec(),
@@ -64,6 +65,7 @@ fn open(disk: &MemoryVfs, node: u32) -> Store {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(node), vnode_bits: bits() };
     Store::open(Arc::new(disk.clone()), options, identity, &[spec(Content::Loading)]).unwrap()

@@ -50,6 +50,7 @@ fn specs() -> [TableSpec; 3] {
         durability: table.options.durability,
         lateness_s: table.options.lateness_s,
         compaction: table.options.compaction.clone(),
+        space: Default::default(),
         content: Content::Whole,
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
@@ -108,6 +109,7 @@ impl Replica {
             memtable_budget_bytes: 8 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity = Identity { cluster: Uuid::from_u128(1), node: OWN, vnode_bits: bits() };
         let store = Store::open(vfs, options, identity, &specs()).unwrap();

@@ -70,6 +70,7 @@ impl Node {
             memtable_budget_bytes: 1 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity = Identity { cluster: Uuid::nil(), node: id, vnode_bits: VnodeBits::new(0).unwrap() };
         let store = Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap();

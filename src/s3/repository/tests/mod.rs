@@ -255,12 +255,11 @@ fn part_of(
             columns: columns.clone(),
             vnode_bits: bits,
             stamps,
-            expected_partitions: 40,
-            expected_rows: 40,
             block_bytes: BLOCK_BYTES.min(200),
         };
-        // One file of each format.
-        let mut builder = Builder::create_with(&vfs, options, (at == 1).then_some(Paging::TINY)).unwrap();
+        // One file has a single leaf, and the other has many.
+        let paging = if at == 1 { Paging::TINY } else { Paging::DEFAULT };
+        let mut builder = Builder::create(&vfs, options, paging).unwrap();
         let mut rows = memtable(half).scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
         while let Some(fragment) = rows.next().unwrap() {
             builder.add(&fragment).unwrap();

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::compaction::{Pace, Proceed, Unpaced};
-use crate::sstable::{BlockCache, Builder, BuilderOptions, Sstable, file_name};
+use crate::sstable::{BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;
 
@@ -44,13 +44,11 @@ fn file(mutations: &[Mutation], number: u128, block_bytes: usize) -> Arc<Sstable
         columns: Vec::new(),
         vnode_bits: VnodeBits::DEFAULT,
         stamps: (Stamp(1), Stamp(2)),
-        expected_partitions: 10,
-        expected_rows: 10,
         block_bytes,
     };
     vfs.create_dir(&options.directory).unwrap();
     let path = options.directory.join(file_name(options.id));
-    let mut builder = Builder::create(&vfs, options).unwrap();
+    let mut builder = Builder::create(&vfs, options, Paging::DEFAULT).unwrap();
     fragments(mutations).into_iter().for_each(|fragment| builder.add(&encoded(fragment)).unwrap());
     builder.finish().unwrap();
     Arc::new(Sstable::open(&vfs, &path, Arc::new(BlockCache::new(1 << 20))).unwrap())

@@ -1,19 +1,19 @@
-//! Builds the index and the filter of a new SSTable: as two sections, or as leaves under a root (`leaf.rs`).
+//! Builds the index and the filter of a new SSTable, as leaves under a root (`leaf.rs`).
 //!
 //! An entry is reported after its block has been chosen, because a leaf's filter covers exactly the leaf's blocks.
-//! For a paged file, one run of leaves and the root are held. The root has one entry per leaf.
+//! One run of leaves and the root are held in memory. The root has one entry per leaf.
 
 use bytes::Bytes;
 use trefoil_model::{PartitionHeader, PartitionKey, Result};
 
 use super::Output;
+use crate::sstable::BLOCK_BYTES;
 use crate::sstable::block::Continued;
 use crate::sstable::bloom::{self, BloomBuilder};
 use crate::sstable::filter::Known;
 use crate::sstable::index::IndexBuilder;
 use crate::sstable::leaf::{Leaf, Paging, Root, Summary};
 use crate::sstable::stats::detached;
-use crate::sstable::{BLOCK_BYTES, BuilderOptions};
 
 /// An index entry counts as at most this many bytes of its leaf. With long keys, leaves would otherwise have few
 /// entries, and the root would be nearly as large as all of them.
@@ -24,25 +24,15 @@ pub(super) type Start = (PartitionKey, Bytes);
 
 /// Builds the index and the filter of one new file.
 pub(super) struct Indexer {
+    paging: Paging,
     known: Known,
     /// The blocks written so far.
     blocks: u32,
     /// Their size before compression, each counted as at most full.
     body_bytes: u64,
-    /// The index of the whole file, or of the leaf being filled.
-    index: IndexBuilder,
-    form: Form,
-}
-
-enum Form {
-    Resident(Box<BloomBuilder>),
-    Paged(Box<Leaves>),
-}
-
-struct Leaves {
-    paging: Paging,
-    /// The start and the filter's keys of the leaf being filled.
+    /// The start, the index and the filter's keys of the leaf being filled.
     start: Option<Start>,
+    index: IndexBuilder,
     hashes: Vec<u64>,
     /// The bodies of full leaves that are not written yet, and their size.
     run: Vec<(Start, Vec<u8>)>,
@@ -54,14 +44,21 @@ struct Leaves {
 }
 
 impl Indexer {
-    /// Creates an indexer, for a paged file if `paging` is given.
-    pub(super) fn new(options: &BuilderOptions, paging: Option<Paging>) -> Indexer {
-        let expected = options.expected_partitions.saturating_add(options.expected_rows);
-        let form = match paging {
-            None => Form::Resident(Box::new(BloomBuilder::new(expected))),
-            Some(paging) => Form::Paged(Box::new(Leaves::new(paging))),
-        };
-        Indexer { known: Known::default(), blocks: 0, body_bytes: 0, index: IndexBuilder::default(), form }
+    pub(super) fn new(paging: Paging) -> Indexer {
+        Indexer {
+            paging,
+            known: Known::default(),
+            blocks: 0,
+            body_bytes: 0,
+            start: None,
+            index: IndexBuilder::default(),
+            hashes: Vec::new(),
+            run: Vec::new(),
+            run_bytes: 0,
+            firsts: Vec::new(),
+            root: IndexBuilder::default(),
+            summary: Summary::default(),
+        }
     }
 
     /// The number of the block being filled.
@@ -86,9 +83,7 @@ impl Indexer {
     pub(super) fn row(&mut self, key: &[u8]) {
         let hash = self.known.row(key);
         self.add([hash]);
-        if let Form::Paged(leaves) = &mut self.form {
-            leaves.summary.sample.add(hash.unwrap_or(self.known.partition_hash()));
-        }
+        self.summary.sample.add(hash.unwrap_or(self.known.partition_hash()));
     }
 
     pub(super) fn change(&mut self) {
@@ -99,10 +94,7 @@ impl Indexer {
     #[inline]
     fn add<const N: usize>(&mut self, hashes: [Option<u64>; N]) {
         for hash in hashes.into_iter().flatten() {
-            match &mut self.form {
-                Form::Resident(filter) => filter.add(hash),
-                Form::Paged(leaves) => leaves.hashes.push(hash),
-            }
+            self.hashes.push(hash);
         }
     }
 
@@ -116,55 +108,34 @@ impl Indexer {
         let (key, place) = start;
         self.index.push(&key, &place, offset, len)?;
         self.blocks += 1;
-
-        let Form::Paged(leaves) = &mut self.form else { return Ok(()) };
-        leaves.summary.block_bytes += u64::from(len);
-        if leaves.start.is_none() {
-            leaves.start = Some((detached(&key), place));
+        self.summary.block_bytes += u64::from(len);
+        if self.start.is_none() {
+            self.start = Some((detached(&key), place));
         }
 
         let index_bytes = self.index.entry_bytes().min(self.index.count() as usize * ENTRY_BYTES_COUNTED_MAX);
-        if index_bytes + bloom::bytes_for(leaves.hashes.len()) >= leaves.paging.leaf_bytes {
-            leaves.cut(std::mem::take(&mut self.index));
+        if index_bytes + bloom::bytes_for(self.hashes.len()) >= self.paging.leaf_bytes {
+            self.cut_leaf();
         }
-        if leaves.run_bytes >= leaves.paging.run_bytes {
-            leaves.write_run(output)?;
+        if self.run_bytes >= self.paging.run_bytes {
+            self.write_run(output)?;
         }
         Ok(())
     }
 
-    /// Writes the remaining leaves, and returns the first two sections of the file.
-    pub(super) fn finish(self, dictionary: Option<&Bytes>, output: &mut Output) -> Result<[Vec<u8>; 2]> {
-        match self.form {
-            Form::Resident(filter) => Ok([self.index.finish(), filter.finish()]),
-            Form::Paged(mut leaves) => {
-                leaves.cut(self.index);
-                leaves.write_run(output)?;
-                let Leaves { firsts, root, mut summary, .. } = *leaves;
-                summary.mean_body_bytes = self.body_bytes / u64::from(self.blocks.max(1));
-                Ok([Root::encode(&firsts, &root.finish()), summary.encode(output.version(), dictionary)])
-            }
-        }
-    }
-}
+    /// Writes the remaining leaves, and returns the file's root and summary.
+    pub(super) fn finish(mut self, dictionary: Option<&Bytes>, output: &mut Output) -> Result<[Vec<u8>; 2]> {
+        self.cut_leaf();
+        self.write_run(output)?;
 
-impl Leaves {
-    fn new(paging: Paging) -> Leaves {
-        Leaves {
-            paging,
-            start: None,
-            hashes: Vec::new(),
-            run: Vec::new(),
-            run_bytes: 0,
-            firsts: Vec::new(),
-            root: IndexBuilder::default(),
-            summary: Summary::default(),
-        }
+        self.summary.mean_body_bytes = self.body_bytes / u64::from(self.blocks.max(1));
+        Ok([Root::encode(&self.firsts, &self.root.finish()), self.summary.encode(output.version(), dictionary)])
     }
 
-    /// Ends the leaf being filled, whose blocks `index` lists, unless it is empty.
-    fn cut(&mut self, index: IndexBuilder) {
+    /// Ends the leaf being filled, unless it is empty.
+    fn cut_leaf(&mut self) {
         let Some(start) = self.start.take() else { return };
+        let index = std::mem::take(&mut self.index);
         let mut filter = BloomBuilder::new(self.hashes.len() as u64);
         for hash in self.hashes.drain(..) {
             filter.add(hash);

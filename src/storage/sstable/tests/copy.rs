@@ -28,11 +28,11 @@ pub(super) fn copied(
     source: &Arc<Sstable>,
     tokens: &[TokenRange],
     options: BuilderOptions,
-    paging: Option<Paging>,
+    paging: Paging,
 ) -> Result<Option<(Arc<Sstable>, usize)>> {
     let vfs = disk();
     let path = directory().join(file_name(options.id));
-    let Some(mut copy) = BlockCopy::create_with(&vfs, source, tokens, options, paging)? else { return Ok(None) };
+    let Some(mut copy) = BlockCopy::create(&vfs, source, tokens, options, paging)? else { return Ok(None) };
     let pieces = copy.pieces();
     for piece in &pieces {
         copy.add(source.file.map(piece.start, (piece.end - piece.start) as usize)?)?;
@@ -40,7 +40,7 @@ pub(super) fn copied(
     let meta = copy.finish()?;
     let copy = open_with(&vfs, &path, Arc::new(BlockCache::new(1 << 20)))?;
     copy.verify(&meta.hash)?;
-    assert_eq!(copy.resident().is_none(), paging.is_some());
+    assert!(copy.resident().is_none());
     let stats = copy.stats();
     assert_eq!((copy.id(), stats.table, copy.bytes(), stats.stamps), (meta.id, meta.table, meta.bytes, meta.stamps));
     assert_eq!(stats.columns, [(ColumnId(3), Type::Blob)]);
@@ -90,23 +90,20 @@ proptest! {
 /// What is copied whole differs from its source in names and checksums alone; and a copy of a copy is the first again.
 #[test]
 fn a_whole_file_is_copied_without_a_look_into_its_blocks() {
+    let [_, (bytes, meta)] = sample_files();
     // A copy that built leaves of its own would have only one.
-    for ((bytes, meta), paging) in sample_files().into_iter().zip([None, Some(Paging::DEFAULT)]) {
-        let source = open(&with_bytes(&bytes)).unwrap();
-        let (copy, _) = copied(&source, &[TokenRange::ALL], named_anew(3), paging).unwrap().unwrap();
-        let sections = |file: &Sstable| {
-            file.index_sections(&mut IndexCursor::new(Fetch::Bypass), file.version).unwrap().map(|it| it.to_vec())
-        };
-        assert_eq!(sections(&copy), sections(&source));
-        let back = disk();
-        let mut again =
-            BlockCopy::create_with(&back, &copy, &[TokenRange::ALL], options(200), paging).unwrap().unwrap();
-        for piece in again.pieces() {
-            again.add(copy.read_stored(piece).unwrap()).unwrap();
-        }
-        assert_eq!(again.finish().unwrap(), meta);
-        assert_eq!(bytes_of(&back), bytes);
+    let paging = Paging::DEFAULT;
+    let source = open(&with_bytes(&bytes)).unwrap();
+    let (copy, _) = copied(&source, &[TokenRange::ALL], named_anew(3), paging).unwrap().unwrap();
+    let sections = |file: &Sstable| file.index_sections(&mut IndexCursor::new(Fetch::Bypass), file.version).unwrap();
+    assert_eq!(sections(&copy), sections(&source));
+    let back = disk();
+    let mut again = BlockCopy::create(&back, &copy, &[TokenRange::ALL], options(200), paging).unwrap().unwrap();
+    for piece in again.pieces() {
+        again.add(copy.read_stored(piece).unwrap()).unwrap();
     }
+    assert_eq!(again.finish().unwrap(), meta);
+    assert_eq!(bytes_of(&back), bytes);
 }
 
 /// Every byte of a file, flipped: its copy is refused, naming the file, or is what it would have been.
@@ -115,13 +112,13 @@ fn damage_is_never_copied() {
     let some = tokens_of(VnodeBits::new(3).unwrap(), [0, 1, 4, 6]);
     let [(resident, _), (paged, _)] = sample_files();
     for tokens in [vec![TokenRange::ALL], some] {
-        assert!(refused_flips(&resident, &tokens, None) > resident.len() / 2);
-        assert!(refused_flips(&paged, &tokens, Some(Paging::TINY)) > paged.len() / 4);
+        assert!(refused_flips(&resident, &tokens, Paging::DEFAULT) > resident.len() / 2);
+        assert!(refused_flips(&paged, &tokens, Paging::TINY) > paged.len() / 4);
     }
 }
 
 /// The number of bytes of a file whose damage stops a copy.
-fn refused_flips(bytes: &[u8], tokens: &[TokenRange], paging: Option<Paging>) -> usize {
+fn refused_flips(bytes: &[u8], tokens: &[TokenRange], paging: Paging) -> usize {
     let copy = |bytes: &[u8]| open(&with_bytes(bytes)).and_then(|file| copied(&file, tokens, named_anew(3), paging));
     let whole = all_of(&copy(bytes).unwrap().unwrap().0).unwrap();
     let mut refused = 0;
@@ -149,7 +146,7 @@ fn a_copy_asks_for_what_it_needs() {
     }
     let source = data.file(16 << 10);
     let asked_for = |tokens: &[TokenRange]| -> (BlockCopy, Vec<u64>) {
-        let copy = BlockCopy::create(&disk(), &source, tokens, named_anew(3)).unwrap().unwrap();
+        let copy = BlockCopy::create(&disk(), &source, tokens, named_anew(3), Paging::DEFAULT).unwrap().unwrap();
         let sizes = copy.pieces().iter().map(|piece| piece.end - piece.start).collect();
         (copy, sizes)
     };
@@ -176,7 +173,7 @@ fn an_index_that_misplaces_what_is_not_wanted_does_no_harm() {
     let mut data = Data::default();
     (0..60).for_each(|key| data.at(key).put(0, 0, 20));
     let outer = tokens_of(VnodeBits::new(2).unwrap(), [0, 3]);
-    let whole = all_of(&copied(&data.file(1), &outer, named_anew(3), None).unwrap().unwrap().0).unwrap();
+    let whole = all_of(&copied(&data.file(1), &outer, named_anew(3), Paging::DEFAULT).unwrap().unwrap().0).unwrap();
     let mut file = data.file(1);
     let mut index = IndexBuilder::default();
     let end = file.blocks_end;
@@ -189,7 +186,7 @@ fn an_index_that_misplaces_what_is_not_wanted_does_no_harm() {
         index.push(&PartitionKey::with_token(token, Bytes::copy_from_slice(key)), place, offset, len).unwrap();
     }
     leaf.index = Index::open(index.finish().into(), end).unwrap();
-    let (copy, pieces) = copied(&file, &outer, named_anew(3), None).unwrap().unwrap();
+    let (copy, pieces) = copied(&file, &outer, named_anew(3), Paging::DEFAULT).unwrap().unwrap();
     assert_eq!(pieces, 1);
     assert_eq!(all_of(&copy).unwrap(), whole);
 }

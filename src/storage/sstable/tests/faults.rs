@@ -175,14 +175,14 @@ fn a_builder_refuses_disorder_and_then_does_not_finish() {
         ("not closed at the next partition", vec![header(low.clone()), change(1, Some(1)), header(high.clone())]),
     ];
     for (name, fragments) in cases {
-        let mut builder = Builder::create(&disk(), options(100)).unwrap();
+        let mut builder = Builder::create(&disk(), options(100), Paging::DEFAULT).unwrap();
         let (last, fine) = fragments.split_last().unwrap();
         fine.iter().for_each(|fragment| builder.add(fragment).unwrap());
         assert_eq!(builder.add(last).unwrap_err().class(), Class::Invalid, "{name}");
         assert_eq!(builder.add(&header(high.clone())).unwrap_err().class(), Class::Invalid, "{name}: went on");
         assert!(builder.finish().is_err(), "{name}: finished");
     }
-    let mut builder = Builder::create(&disk(), options(100)).unwrap();
+    let mut builder = Builder::create(&disk(), options(100), Paging::DEFAULT).unwrap();
     [header(low), change(1, Some(1))].iter().for_each(|fragment| builder.add(fragment).unwrap());
     assert_eq!(builder.finish().unwrap_err().class(), Class::Invalid, "not closed at the end");
 }
@@ -193,9 +193,11 @@ fn a_builder_whose_disk_fails_does_not_finish() {
     (0..200).for_each(|a| data.at(0).put(a, 0, 3000));
     // The third write and the sync are those of `finish`.
     let faults = [(Operation::Write, 1), (Operation::Write, 2), (Operation::Write, 3), (Operation::Sync, 1)];
-    for (paging, (operation, nth)) in FORMATS.into_iter().flat_map(|paging| faults.map(|fault| (paging, fault))) {
+    for (paging, (operation, nth)) in
+        [Paging::DEFAULT, Paging::TINY].into_iter().flat_map(|paging| faults.map(|fault| (paging, fault)))
+    {
         let vfs = FaultyVfs::new(Arc::new(disk()));
-        let mut builder = Builder::create_with(&vfs, options(4096), paging).unwrap();
+        let mut builder = Builder::create(&vfs, options(4096), paging).unwrap();
         vfs.fail(operation, nth, Fault::Full);
         let added: Result<()> = data.all().iter().try_for_each(|fragment| builder.add(fragment));
         let finished = builder.finish();
@@ -226,7 +228,7 @@ fn small_bursts_divide_even_one_row_and_leave_the_file_the_same() {
     let [(small_syncs, small_hash), (usual_syncs, usual_hash)] = [256 << 10, TRICKLE_BYTES].map(|bytes| {
         set_burst_bytes(bytes);
         let vfs = FaultyVfs::new(Arc::new(disk()));
-        let mut builder = Builder::create(&vfs, options(300)).unwrap();
+        let mut builder = Builder::create(&vfs, options(300), Paging::DEFAULT).unwrap();
         data.all().iter().for_each(|fragment| builder.add(fragment).unwrap());
         let hash = builder.finish().unwrap().hash;
         (vfs.calls(Operation::Sync), hash)
@@ -244,7 +246,7 @@ fn a_large_file_is_synced_while_it_is_written_and_not_finished_if_any_sync_fails
         let is_finished = [1, 2, 3, 4].map(|nth| {
             let vfs = FaultyVfs::new(Arc::new(disk()));
             vfs.fail(Operation::Sync, nth, Fault::Device);
-            let mut builder = Builder::create(&vfs, options(300)).unwrap();
+            let mut builder = Builder::create(&vfs, options(300), Paging::DEFAULT).unwrap();
             data.all().iter().for_each(|fragment| drop(builder.add(fragment)));
             builder.finish().is_ok()
         });

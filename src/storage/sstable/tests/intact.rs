@@ -37,7 +37,7 @@ fn only_the_rows_of_damaged_blocks_are_skipped() {
             damaged[at] ^= 1;
             let Ok(file) = open(&with_bytes(&damaged)) else { continue };
             let found = halves.map(|half| collect(&mut file.scan_intact(vec![half]).unwrap()).unwrap()).concat();
-            let mut builder = Builder::create_with(&disk(), options(90), paging).unwrap();
+            let mut builder = Builder::create(&disk(), options(90), Paging::TINY).unwrap();
             found.iter().for_each(|fragment| builder.add(fragment).unwrap());
             builder.finish().unwrap();
 

@@ -37,18 +37,18 @@ fn contents() -> impl Strategy<Value = Contents> {
     })
 }
 
-/// Any format. Leaves have from one block to about ten, and runs from one leaf to all.
-pub(super) fn any_paging() -> impl Strategy<Value = Option<Paging>> {
+/// Leaves have from one block to about ten, and runs from one leaf to all.
+pub(super) fn any_paging() -> impl Strategy<Value = Paging> {
     let compression = prop_oneof![Just(Compression::Off), Just(Compression::Lz4), Just(Compression::Zstd)];
     let parts = (1..300usize, 1..2_000usize, compression, any::<bool>());
-    option::of(parts.prop_map(|(leaf_bytes, run_bytes, compression, has_small_blocks)| {
+    parts.prop_map(|(leaf_bytes, run_bytes, compression, has_small_blocks)| {
         let paging = Paging { leaf_bytes, run_bytes, compression, small_blocks: None };
         if has_small_blocks { paging.with_small_blocks(SmallBlocks::TINY) } else { paging }
-    }))
+    })
 }
 
 pub(super) fn data() -> impl Strategy<Value = Data> {
-    (vec(contents(), 0..9), any_paging()).prop_map(|(all, paging)| {
+    (vec(contents(), 0..9), option::of(any_paging())).prop_map(|(all, paging)| {
         let keys = (0..).map(partition_key);
         Data { partitions: keys.zip(all).collect(), paging }
     })

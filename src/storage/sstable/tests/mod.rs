@@ -32,6 +32,7 @@ use super::cache::CACHED_BLOCK_OVERHEAD_BYTES;
 use super::read::cursor::{Fetch, IndexCursor};
 use super::{
     Access, BlockCache, Builder, BuilderOptions, Paging, PartitionStream, RowHash, Sstable, SstableMeta, file_name,
+    write_format_3,
 };
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;
@@ -77,7 +78,9 @@ impl Data {
     }
 
     fn build(&self, vfs: &MemoryVfs, block_bytes: usize) -> SstableMeta {
-        let mut builder = Builder::create_with(vfs, options(block_bytes), self.paging).unwrap();
+        let Some(paging) = self.paging else { return write_format_3(vfs, &options(block_bytes), &self.all()).unwrap() };
+
+        let mut builder = Builder::create(vfs, options(block_bytes), paging).unwrap();
         for fragment in self.all() {
             builder.add(&fragment).unwrap();
         }
@@ -157,8 +160,6 @@ fn options(block_bytes: usize) -> BuilderOptions {
         columns: vec![(ColumnId(3), Type::Blob), (ColumnId(4), Type::Blob)],
         vnode_bits: VnodeBits::new(3).unwrap(),
         stamps: (Stamp(10), Stamp(20)),
-        expected_partitions: 10,
-        expected_rows: 40,
         block_bytes,
     }
 }

@@ -163,7 +163,7 @@ fn a_file_of_ten_times_the_size_takes_no_more_memory_to_write_or_to_keep_open() 
     for partitions in [300, 3_000] {
         let (vfs, data) = (disk(), narrow(partitions));
         let options = BuilderOptions { vnode_bits: VnodeBits::DEFAULT, ..options(BLOCK) };
-        let mut builder = Builder::create_with(&vfs, options, data.paging).unwrap();
+        let mut builder = Builder::create(&vfs, options, Paging::TINY).unwrap();
         data.all().iter().for_each(|fragment| builder.add(fragment).unwrap());
         builder.finish().unwrap();
         let file = open(&vfs).unwrap();
@@ -255,7 +255,8 @@ fn background_work_reads_each_leaf_once_and_leaves_the_cache_alone() {
     assert!(pages_read_by(&|| assert!(Export::new(&file, &tokens, 1).unwrap().pieces() > 0)) < pages / 3);
     let export = Export::new(&file, &tokens, 1).unwrap();
     assert_eq!(pages_read_by(&|| assert!(export.read(0).unwrap().is_some())), 1, "a piece reads only its leaf");
-    let copy = || assert!(BlockCopy::create(&disk(), &file, &tokens, options(BLOCK)).unwrap().is_some());
+    let copy =
+        || assert!(BlockCopy::create(&disk(), &file, &tokens, options(BLOCK), Paging::DEFAULT).unwrap().is_some());
     assert!(pages_read_by(&copy) < pages / 3);
     assert_eq!((file.cache_usage(), file.cache.page_usage()), ((0, 0, 0), (0, 0)));
 }

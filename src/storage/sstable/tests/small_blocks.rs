@@ -95,7 +95,7 @@ fn small_blocks_are_streamed_and_copied_unchanged_but_only_into_files_of_version
 
     for tokens in [TokenRange::ALL, TokenRange { after: Some(Token(0)), up_to: None }] {
         let expected = data.scan(&ScanRange { after: None, tokens }, &[Slice::all()], Direction::Forward);
-        for (paging, version) in [(None, 3), (Some(Paging::ZSTD), 5), (Some(Paging::SMALL_BLOCKS), 6)] {
+        for (paging, version) in [(Paging::DEFAULT, 4), (Paging::SMALL_BLOCKS, 6)] {
             let streamed = imported_file(pieces(&source, &[tokens], 50_000).unwrap(), &[tokens], paging).unwrap();
             let (copy, _) = copied(&source, &[tokens], named_anew(3), paging).unwrap().unwrap();
             for file in [streamed, copy] {
@@ -118,7 +118,7 @@ fn blocks_with_another_dictionary_are_compressed_anew() {
         expected.extend(data.scan(&ScanRange { after: None, tokens }, &[Slice::all()], Direction::Forward));
     }
 
-    let file = imported_file(stream, &[TokenRange::ALL], Some(Paging::SMALL_BLOCKS)).unwrap();
+    let file = imported_file(stream, &[TokenRange::ALL], Paging::SMALL_BLOCKS).unwrap();
     assert_eq!(all_of(&file).unwrap(), expected);
 }
 

@@ -15,14 +15,14 @@ pub(super) fn pieces(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: 
     (0..).map_while(|piece| export.read(piece).transpose()).collect()
 }
 
-fn imported(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Vec<Fragment<EncodedRow>>> {
+fn imported(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Paging) -> Result<Vec<Fragment<EncodedRow>>> {
     all_of(&imported_file(pieces, tokens, paging)?)
 }
 
-pub(super) fn imported_file(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Option<Paging>) -> Result<Arc<Sstable>> {
+pub(super) fn imported_file(pieces: Vec<Bytes>, tokens: &[TokenRange], paging: Paging) -> Result<Arc<Sstable>> {
     let (vfs, options) = (disk(), named_anew(3));
     let path = directory().join(file_name(options.id));
-    let mut import = Import::new(Builder::create_with(&vfs, options, paging)?, tokens);
+    let mut import = Import::new(Builder::create(&vfs, options, paging)?, tokens);
     pieces.into_iter().try_for_each(|piece| import.add(piece))?;
     let meta = import.finish()?;
     let copy = open_with(&vfs, &path, Arc::new(BlockCache::new(1 << 20)))?;
@@ -63,10 +63,13 @@ fn damage_to_any_byte_of_the_source_or_of_a_piece_is_refused() {
         }
     }
     for at in 0..intact[0].len() {
-        assert!(imported(vec![flipped(&intact[0], at).into()], &all, None).is_err(), "byte {at} of the piece");
-        assert!(imported(vec![intact[0].slice(..at)], &all, None).is_err(), "a piece of {at} bytes");
+        assert!(
+            imported(vec![flipped(&intact[0], at).into()], &all, Paging::DEFAULT).is_err(),
+            "byte {at} of the piece"
+        );
+        assert!(imported(vec![intact[0].slice(..at)], &all, Paging::DEFAULT).is_err(), "a piece of {at} bytes");
     }
-    let refused = imported(intact, &[], None).unwrap_err().to_string();
+    let refused = imported(intact, &[], Paging::DEFAULT).unwrap_err().to_string();
     assert!(refused.contains("a vnode that was not requested"), "{refused}");
 }
 
@@ -77,7 +80,7 @@ fn zstd_blocks(file: &Sstable) -> u32 {
 }
 
 #[test]
-fn zstd_blocks_are_streamed_and_copied_only_into_files_of_version_5() {
+fn zstd_blocks_are_streamed_and_copied_only_into_files_of_version_6() {
     let mut data = Data { paging: Some(Paging::ZSTD), ..Data::default() };
     data.at(1).static_row = Some(row(9, 3_000));
     (0..2_000).for_each(|number| data.at(1).put(number, 0, 8));
@@ -85,11 +88,11 @@ fn zstd_blocks_are_streamed_and_copied_only_into_files_of_version_5() {
     assert!(zstd_blocks(&source) > 2);
 
     let all = [TokenRange::ALL];
-    for (paging, version) in [(None, 3), (Some(Paging::DEFAULT), 4), (Some(Paging::ZSTD), 5)] {
+    for (paging, version) in [(Paging::DEFAULT, 4), (Paging::ZSTD, 6)] {
         let streamed = imported_file(pieces(&source, &all, 100).unwrap(), &all, paging).unwrap();
         let (copy, _) = copied(&source, &all, named_anew(source.held.bits.bits()), paging).unwrap().unwrap();
         for file in [streamed, copy] {
-            assert_eq!((file.version, zstd_blocks(&file) > 0), (version, version == 5));
+            assert_eq!((file.version, zstd_blocks(&file) > 0), (version, version == 6));
             assert_eq!(all_of(&file).unwrap(), data.all());
         }
     }

@@ -13,12 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use trefoil_model::{Corrupt, Error, Result, Stamp, Vnode};
+use trefoil_model::{Corrupt, Error, Result, Stamp};
 use uuid::Uuid;
 
 use super::compacting::{Busy, Claim, Compacting, Job, Running};
@@ -175,10 +174,8 @@ impl Merger<'_> {
         let cut = running.intermediate.get().map_or(cut, |(cut, _)| *cut);
         let age = Age::of_merge(inputs, &table.view().files, &spec.compaction);
 
-        let mut begin = |first: Vnode| {
-            let ((partitions, rows), shards) = (expected_counts(inputs, &cut.shard(first)), cut.shards_per_vnode());
-            let keys = (partitions.div_ceil(shards), rows.div_ceil(shards));
-            let builder = new.create(self.manifest, &spec, stamps, keys, age);
+        let mut begin = || {
+            let builder = new.create(self.manifest, &spec, stamps, age);
             if let Some((_, reservation)) = running.intermediate.get() {
                 reservation.lock().extend(new.ids());
             }
@@ -265,12 +262,6 @@ impl Merger<'_> {
 
         new.replace(manifest, table, &retired, outputs).map(|()| true)
     }
-}
-
-/// The numbers of partitions and rows that the files have in these vnodes, counting duplicates once per file.
-fn expected_counts(files: &[Arc<LiveFile>], vnodes: &Range<u32>) -> (u64, u64) {
-    let each = files.iter().map(|file| file.contents_of(vnodes));
-    each.fold((0, 0), |(partitions, rows), (more, more_rows)| (partitions + more, rows + more_rows))
 }
 
 /// A merge of those of `files` that are live and idle.

@@ -30,7 +30,7 @@ use limits::Limits;
 use merge::Merger;
 use purge_rules::PurgeRules;
 use reclaim::Reclaimer;
-use space_goal::{SpaceGoals, merge_for_space};
+use space_goal::merge_for_space;
 use survey::Survey;
 
 pub(super) mod backlog;
@@ -56,7 +56,6 @@ pub struct Compactor<'a> {
     files: &'a Files,
     compacting: &'a Compacting,
     reclaimer: &'a Reclaimer,
-    space_goals: &'a SpaceGoals,
     is_moving: &'a AtomicBool,
     snapshots: &'a Snapshots,
     log_releaser: LogReleaser<'a>,
@@ -74,7 +73,6 @@ impl Store {
             files: &self.files,
             compacting: &self.compacting,
             reclaimer: &self.reclaimer,
-            space_goals: &self.space_goals,
             is_moving: &self.is_moving,
             snapshots: &self.snapshots,
             log_releaser: self.log_releaser(),

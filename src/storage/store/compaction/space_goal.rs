@@ -4,12 +4,12 @@
 //! Files that a snapshot holds are left out: merging them would take space and free none. Rows that get different
 //! columns in different files look overwritten, so a table backs off after a merge that frees too little.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_model::{CompactionOptions, Result, TableId, TableOptions};
+use trefoil_model::{CompactionOptions, Result};
 use uuid::Uuid;
 
 use super::Compactor;
@@ -17,15 +17,12 @@ use super::compacting::Busy;
 use super::survey::Survey;
 use crate::compaction::{FileFacts, Pace, WastefulRange, most_wasteful_range};
 use crate::sstable::{Sstable, overwritten_bytes};
+use crate::store::Content;
 use crate::store::memo::Memo;
 use crate::store::tables::table::Table;
-use crate::store::{Content, Store};
 
 /// A pause ends at the latest when flushes have written this many times the table's size.
 const PAUSE_SIZES_MAX: u64 = 2;
-
-/// Each table's goal in percent, or `None` if it is turned off.
-pub(in crate::store) type SpaceGoals = Mutex<BTreeMap<TableId, Option<u32>>>;
 
 /// A table's state. It is kept in memory only.
 #[derive(Default)]
@@ -66,13 +63,6 @@ impl Pause {
     }
 }
 
-impl Store {
-    /// Sets each table's [`TableOptions::space_goal_percent`]. Other tables have the default. Goals are not stored.
-    pub fn set_space_goals(&self, goals: BTreeMap<TableId, Option<u32>>) {
-        *self.space_goals.lock() = goals;
-    }
-}
-
 /// Merges the most wasteful range of all tables that are above their goal. Returns whether there was one.
 pub(super) fn merge_for_space(compactor: &Compactor<'_>, now_s: i64, pace: &dyn Pace) -> Result<bool> {
     let tables = compactor.memory.tables.load_full();
@@ -105,9 +95,7 @@ fn choose(compactor: &Compactor<'_>, table: &Table, busy: &Busy, now_s: i64) -> 
         return None;
     }
 
-    let goal_percent = compactor.space_goals.lock().get(&spec.id).copied();
-    let goal_percent = goal_percent.unwrap_or_else(|| TableOptions::default().space_goal_percent())?;
-
+    let goal_percent = spec.space.goal_percent?;
     let is_ready = table.space_merges.pause.try_lock().is_some_and(|pause| pause.is_over(table));
     if !is_ready {
         return None;

@@ -1,23 +1,19 @@
 //! Chooses the compression of a new SSTable, by its table's option and the age of its data.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use trefoil_model::CompactionOptions;
 use trefoil_model::storage_options::Compression;
-use trefoil_model::{CompactionOptions, Table, TableId};
 
 use super::Files;
 use crate::compaction::{FileFacts, windows};
 use crate::sstable::Paging;
-use crate::store::Store;
+use crate::store::TableSpec;
 use crate::store::tables::view::LiveFile;
 
 /// A merge writes old data if its inputs are at least one part in this many of the bytes in its token range and time
 /// window. With the default options, these are roughly the merges into the two highest levels.
 const OLD_SHARE_DIVISOR: f64 = 8.0;
-
-/// The tables that have chosen a compression.
-pub(super) type Choices = BTreeMap<TableId, Compression>;
 
 /// How soon a new file will be rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,30 +58,18 @@ impl Age {
 
 impl Files {
     /// The format of a new SSTable.
-    pub(super) fn paging(&self, table: TableId, age: Age) -> Option<Paging> {
+    pub(super) fn paging(&self, table: &TableSpec, age: Age) -> Paging {
         let layout = *self.layout.lock();
-        let paging = layout.paging()?;
         // The rows of proposals and batches are short-lived.
-        if !layout.allows_zstd() || (table.is_internal() && !table.is_change_log()) {
-            return Some(paging);
+        if table.id.is_internal() && !table.id.is_change_log() {
+            return layout.paging;
         }
 
-        let compression = match (self.compression.lock().get(&table).copied(), age) {
+        let compression = match (table.space.compression, age) {
             (Some(Compression::Zstd), Age::Flushed) | (None, Age::Flushed | Age::Young) => Compression::Lz4,
             (None, Age::Old) => Compression::Zstd,
             (Some(chosen), _) => chosen,
         };
-        let paging = paging.with_compression(compression);
-        Some(layout.small_blocks().map_or(paging, |rules| paging.with_small_blocks(rules)))
-    }
-}
-
-impl Store {
-    /// Takes these tables' option `compression`, which has an effect from cluster level 4. Call it after each start and
-    /// schema change.
-    pub fn set_compression<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<Table>>) {
-        let mut choices = BTreeMap::new();
-        choices.extend(tables.into_iter().filter_map(|table| Some((table.id, table.options.compression()?))));
-        *self.files.compression.lock() = choices;
+        layout.paging.with_compression(compression).with_small_blocks(layout.small_blocks)
     }
 }

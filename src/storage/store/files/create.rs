@@ -16,8 +16,7 @@ use crate::store::manifest::Manifest;
 /// The SSTables of one job that no manifest lists yet, finished or not. Dropping it removes them.
 ///
 /// Creating a file briefly locks the manifest, to take a file number. `stamps` are the HLC timestamp bounds of the
-/// file's records. `keys` estimates its partitions and rows, to size the filter; an overestimate is better than an
-/// underestimate.
+/// file's records.
 pub(in crate::store) struct NewFiles {
     pub(super) files: Files,
     pub(super) ids: BTreeSet<Uuid>,
@@ -51,11 +50,10 @@ impl NewFiles {
         manifest: &Mutex<Manifest>,
         table: &TableSpec,
         stamps: (Stamp, Stamp),
-        keys: (u64, u64),
         age: Age,
     ) -> Result<Builder> {
-        let options = self.allocate(manifest, table, stamps, keys);
-        let builder = Builder::create_with(&*self.files.data.vfs, options, self.files.paging(table.id, age))?;
+        let options = self.allocate(manifest, table, stamps);
+        let builder = Builder::create(&*self.files.data.vfs, options, self.files.paging(table, age))?;
 
         // The partitions of a change log are large by design.
         Ok(if table.id.is_change_log() { builder } else { builder.watched(self.files.partitions.clone()) })
@@ -67,12 +65,11 @@ impl NewFiles {
         manifest: &Mutex<Manifest>,
         table: &TableSpec,
         stamps: (Stamp, Stamp),
-        keys: (u64, u64),
         tokens: &[TokenRange],
     ) -> Result<Import> {
-        let options = self.allocate(manifest, table, stamps, keys);
-        let paging = self.files.paging(table.id, Age::Old);
-        Ok(Import::new(Builder::create_with(&*self.files.data.vfs, options, paging)?, tokens))
+        let options = self.allocate(manifest, table, stamps);
+        let paging = self.files.paging(table, Age::Old);
+        Ok(Import::new(Builder::create(&*self.files.data.vfs, options, paging)?, tokens))
     }
 
     /// Creates an SSTable for the data of `source` in `tokens`. `None` if there is no such data.
@@ -83,10 +80,10 @@ impl NewFiles {
         source: &Arc<Sstable>,
         tokens: &[TokenRange],
     ) -> Result<Option<BlockCopy>> {
-        let options = self.allocate(manifest, table, source.stats().stamps, (0, 0));
+        let options = self.allocate(manifest, table, source.stats().stamps);
         let id = options.id;
-        let paging = self.files.paging(table.id, Age::Old);
-        let copy = BlockCopy::create_with(&*self.files.data.vfs, source, tokens, options, paging)?;
+        let paging = self.files.paging(table, Age::Old);
+        let copy = BlockCopy::create(&*self.files.data.vfs, source, tokens, options, paging)?;
 
         if copy.is_none() {
             self.ids.remove(&id);
@@ -110,13 +107,7 @@ impl NewFiles {
     }
 
     /// Takes the next ID. It is recorded before the file exists, because a failed creation can leave a file.
-    fn allocate(
-        &mut self,
-        manifest: &Mutex<Manifest>,
-        table: &TableSpec,
-        stamps: (Stamp, Stamp),
-        (expected_partitions, expected_rows): (u64, u64),
-    ) -> BuilderOptions {
+    fn allocate(&mut self, manifest: &Mutex<Manifest>, table: &TableSpec, stamps: (Stamp, Stamp)) -> BuilderOptions {
         let number = manifest.lock().next_file();
         let id = self.files.id(number, stamps);
         self.ids.insert(id);
@@ -128,8 +119,6 @@ impl NewFiles {
             columns: table.columns.clone(),
             vnode_bits: self.files.identity.vnode_bits,
             stamps,
-            expected_partitions,
-            expected_rows,
             block_bytes: self.files.layout.lock().block_bytes,
         }
     }

@@ -105,11 +105,6 @@ impl IndexFile {
 }
 
 impl Files {
-    /// Whether index files may be written, which is from cluster level 3.
-    pub(in crate::store) fn stores_indexes(&self) -> bool {
-        self.layout.lock().paging().is_some()
-    }
-
     /// Attaches the index files of earlier runs, and removes those whose SSTable is gone. Only the first call that
     /// succeeds does anything.
     pub(in crate::store) fn find_index_files(&self, manifest: &Mutex<Manifest>) -> Result<()> {
@@ -166,12 +161,10 @@ impl Files {
             columns: vec![(ColumnId(1), Type::Blob)],
             vnode_bits: self.identity.vnode_bits,
             stamps: (Stamp(0), Stamp(0)),
-            expected_partitions: 0,
-            expected_rows: 0,
             block_bytes: layout.block_bytes.min(BLOCK_BYTES_MAX),
         };
 
-        let builder = Builder::create_with(&*self.data.vfs, options, layout.paging())?;
+        let builder = Builder::create(&*self.data.vfs, options, layout.paging)?;
         Ok((new, TermWriter::new(builder, layout.index_segment_bytes)?))
     }
 

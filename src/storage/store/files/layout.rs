@@ -1,9 +1,6 @@
-//! The format in which a store writes new SSTables, and the cache usage of paged ones.
-//!
-//! The format follows the cluster level, which the store does not keep. It reads all formats regardless.
+//! The layout in which a store writes new SSTables, and their use of the cache.
 
 use trefoil_model::codec::compress::SmallBlocks;
-use trefoil_model::level::Level;
 
 use crate::sstable::{BLOCK_BYTES, Paging};
 use crate::store::Store;
@@ -17,55 +14,26 @@ const INDEX_SEGMENT_BYTES: usize = 16 << 20;
 /// How new SSTables are laid out.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
-    level: Level,
     pub(super) block_bytes: usize,
-    paging: Paging,
-    small_blocks: SmallBlocks,
+    pub(super) paging: Paging,
+    /// The rules for files with zstd.
+    pub(super) small_blocks: SmallBlocks,
     pub(super) index_segment_bytes: usize,
 }
 
 impl Layout {
-    pub(super) fn at(level: Level) -> Layout {
-        Layout {
-            level,
-            block_bytes: BLOCK_BYTES,
-            paging: Paging::DEFAULT,
-            small_blocks: SmallBlocks::DEFAULT,
-            index_segment_bytes: INDEX_SEGMENT_BYTES,
-        }
-    }
-
-    /// `None` stands for format 3, whose index and filter stay in memory.
-    pub(super) fn paging(self) -> Option<Paging> {
-        (self.level >= Level::THREE).then_some(self.paging)
-    }
-
-    pub(super) fn allows_zstd(self) -> bool {
-        self.level >= Level::FOUR
-    }
-
-    /// The rules for files with zstd.
-    pub(super) fn small_blocks(self) -> Option<SmallBlocks> {
-        (self.level >= Level::SIX).then_some(self.small_blocks)
-    }
+    pub(super) const DEFAULT: Layout = Layout {
+        block_bytes: BLOCK_BYTES,
+        paging: Paging::DEFAULT,
+        small_blocks: SmallBlocks::DEFAULT,
+        index_segment_bytes: INDEX_SEGMENT_BYTES,
+    };
 }
 
 impl Store {
-    /// The cluster level whose formats are written.
-    pub(crate) fn format_level(&self) -> Level {
-        self.files.layout.lock().level
-    }
-
-    /// From now on, writes the newest formats that a cluster at `level` may use.
-    pub fn use_formats_of(&self, level: Level) {
-        self.files.layout.lock().level = level;
-    }
-
     /// For tests: from now on, blocks and leaves are so small that a file of a few rows has several of each.
     pub fn use_tiny_blocks(&self) {
-        let mut layout = self.files.layout.lock();
-        *layout = Layout {
-            level: layout.level,
+        *self.files.layout.lock() = Layout {
             block_bytes: TINY_BLOCK_BYTES,
             paging: Paging::TINY,
             small_blocks: SmallBlocks::TINY,

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use trefoil_model::level::Level;
 use trefoil_model::{Identity, Result};
 use uuid::Uuid;
 
@@ -22,7 +21,6 @@ use crate::snapshot::Draft;
 use crate::sstable::{BlockCache, PartitionWatch, SstableMeta};
 use crate::vfs::{File, Vfs};
 pub(super) use compression::Age;
-use compression::Choices;
 pub(super) use create::NewFiles;
 pub(super) use directory::{SSTABLE_SUFFIX, SstableDirectory};
 use indexes::Registry;
@@ -48,7 +46,6 @@ pub(super) struct Files {
     data: SstableDirectory,
     identity: Identity,
     layout: Arc<Mutex<Layout>>,
-    compression: Arc<Mutex<Choices>>,
     indexes: Arc<Registry>,
     pub(super) cache: Arc<BlockCache>,
     pub(super) partitions: Arc<PartitionWatch>,
@@ -56,25 +53,11 @@ pub(super) struct Files {
 
 impl Files {
     /// Creates the file owner for the store in `directory`. Does no I/O.
-    pub(super) fn new(
-        vfs: Arc<dyn Vfs>,
-        directory: &Path,
-        identity: Identity,
-        cache_bytes: u64,
-        level: Level,
-    ) -> Files {
-        let layout = Arc::new(Mutex::new(Layout::at(level)));
+    pub(super) fn new(vfs: Arc<dyn Vfs>, directory: &Path, identity: Identity, cache_bytes: u64) -> Files {
+        let layout = Arc::new(Mutex::new(Layout::DEFAULT));
         let cache = Arc::new(BlockCache::new(cache_bytes));
         let data = SstableDirectory::of_store(vfs, directory);
-        Files {
-            data,
-            identity,
-            layout,
-            compression: Arc::default(),
-            indexes: Arc::default(),
-            cache,
-            partitions: Arc::default(),
-        }
+        Files { data, identity, layout, indexes: Arc::default(), cache, partitions: Arc::default() }
     }
 
     /// The directory of the SSTables, for messages.

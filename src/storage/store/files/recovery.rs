@@ -9,6 +9,7 @@ use trefoil_model::{Corrupt, Result, TableId};
 
 use super::Files;
 use crate::sstable::{Sstable, SstableMeta};
+use crate::store::OpeningThreads;
 use crate::store::integrity::quarantine::{Quarantine, QuarantinedMeta};
 use crate::store::manifest::Manifest;
 use crate::store::manifest::change::State;
@@ -39,12 +40,12 @@ impl Files {
         }
     }
 
-    /// Opens all listed SSTables, on the threads of `helpers` (see `Store::open_in_parallel`) and then on this
-    /// one. The result does not depend on the order in which they finish.
+    /// Opens all listed SSTables, on `threads` and then on this one. The result does not depend on the order in which
+    /// they finish.
     pub(in crate::store) fn open_all(
         &self,
         state: &State,
-        helpers: impl FnOnce(usize, &(dyn Fn() + Sync)),
+        threads: Option<OpeningThreads>,
     ) -> Result<BTreeMap<TableId, Opened>> {
         let waiting = Mutex::new(state.files.values());
         let done = Mutex::new(Vec::new());
@@ -60,7 +61,9 @@ impl Files {
             }
         };
 
-        helpers(state.files.len(), &work);
+        if let Some(threads) = threads {
+            threads(state.files.len(), &work);
+        }
         work();
 
         let mut done = done.into_inner();

@@ -48,10 +48,6 @@ impl IndexJob {
     /// [`Error::Stopped`] if `pace` asked to stop. Any other error is returned only after all other SSTables have been
     /// tried.
     pub fn step(&mut self, store: &Store, pace: &dyn Pace) -> Result<bool> {
-        if !store.files.stores_indexes() {
-            return Ok(false);
-        }
-
         store.files.find_index_files(&store.manifest).map_err(|error| self.fail_round(None, error))?;
 
         // Read before the definitions, so that no change of them is missed.

@@ -104,8 +104,7 @@ impl Store {
 
 impl Indexer<'_> {
     /// Sets the tables' schemas and indexes, which are not stored. Call it after opening the store and after each
-    /// `TableLifecycle::set_tables`; until then [`Store::nominate`] does not know a table. Index files are written only
-    /// from cluster level 3.
+    /// `TableLifecycle::set_tables`; until then [`Store::nominate`] does not know a table.
     pub fn set_indexes<'a>(&self, schemas: impl IntoIterator<Item = &'a Arc<trefoil_model::Table>>) {
         let tables = self.memory.tables.load_full();
         let mut has_indexes = false;
@@ -218,7 +217,7 @@ impl Indexer<'_> {
         pace: &dyn Pace,
     ) -> Result<()> {
         let Some(indexes) = table.indexes.load_full() else { return Ok(()) };
-        if indexes.definitions.is_empty() || !self.files.stores_indexes() {
+        if indexes.definitions.is_empty() {
             return Ok(());
         }
         let mut views = indexes.definitions.iter().filter(|definition| definition.view.is_some());
@@ -256,7 +255,7 @@ impl Indexer<'_> {
         go_on: &dyn Fn() -> Result<()>,
     ) -> Result<()> {
         let Some(indexes) = table.indexes.load_full() else { return Ok(()) };
-        if indexes.definitions.is_empty() || !self.files.stores_indexes() {
+        if indexes.definitions.is_empty() {
             return Ok(());
         }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::level::Level;
+use trefoil_model::storage_options::Compression;
 use trefoil_model::{Direction, Error, Fragment, Merge, Result, Stream, TableId, TokenRange};
 
 use super::TableReader;
@@ -15,7 +15,7 @@ use super::digest::{scan, whole_rows};
 use crate::commitlog::Position;
 use crate::sstable::FragmentStream;
 use crate::store::tables::view::View;
-use crate::store::{Content, SnapshotOptions, Store, StoreOptions, TableSpec};
+use crate::store::{Content, SnapshotOptions, SpaceOptions, Store, StoreOptions, TableSpec};
 
 /// A scratch store logs nothing, so its segment and its memtable budget are nominal.
 const SCRATCH_LOG_BYTES: u64 = 1 << 20;
@@ -43,8 +43,11 @@ impl Store {
     pub(crate) fn open_scratch(&self, directory: PathBuf, tables: &[TableId]) -> Result<Store> {
         let own = self.memory.tables.load_full();
         let known = tables.iter().filter_map(|id| own.get(id));
-        let specs: Vec<TableSpec> =
-            known.map(|table| TableSpec { content: Content::Loading, ..TableSpec::clone(&table.spec()) }).collect();
+        // Its files are read once, so zstd would only cost time.
+        let space = SpaceOptions { compression: Some(Compression::Lz4), ..SpaceOptions::default() };
+        let specs: Vec<TableSpec> = known
+            .map(|table| TableSpec { content: Content::Loading, space, ..TableSpec::clone(&table.spec()) })
+            .collect();
 
         let options = StoreOptions {
             directory,
@@ -53,12 +56,10 @@ impl Store {
             memtable_budget_bytes: SCRATCH_LOG_BYTES,
             cache_bytes: SCRATCH_CACHE_BYTES,
             snapshots: SnapshotOptions::default(),
+            opening_threads: None,
         };
 
-        let scratch = Store::open(self.vfs.clone(), options, self.identity, &specs)?;
-        // Its files are read once, so the zstd of later levels would only cost time.
-        scratch.use_formats_of(Level::THREE);
-        Ok(scratch)
+        Store::open(self.vfs.clone(), options, self.identity, &specs)
     }
 }
 

@@ -34,12 +34,6 @@ use crate::store::tables::view::LiveFile;
 use crate::store::write::LogWriter;
 use crate::store::write::load::Loader;
 
-/// A peer's counts size a filter for at most this many partitions, and as many rows.
-const FILTER_KEYS_MAX: u64 = 1 << 27;
-
-/// A peer's counts size a filter for at most this many keys per stored byte.
-const FILTER_KEYS_PER_BYTE_MAX: u64 = 4;
-
 /// The replication state with which a keyspace vnode returns to service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Adoption {
@@ -89,10 +83,8 @@ impl Refill {
     /// Writes chunk `number` of a peer's file. Chunks must arrive in order. Chunk 0 abandons any unfinished file.
     pub(crate) fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
         if number == 0 {
-            let keys_max = file.bytes.saturating_mul(FILTER_KEYS_PER_BYTE_MAX).min(FILTER_KEYS_MAX);
-            let keys = (file.partitions.min(keys_max), file.rows.min(keys_max));
             let spec = table_of(store, file.table)?.spec();
-            self.writing = Some(self.new.import(&store.manifest, &spec, file.stamps, keys, &self.tokens)?);
+            self.writing = Some(self.new.import(&store.manifest, &spec, file.stamps, &self.tokens)?);
         }
 
         let mut import = self.writing.take().ok_or_else(|| Error::invalid("streamed file", "a piece is missing"))?;

@@ -290,6 +290,7 @@ mod tests {
             memtable_budget_bytes: 1 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let spec = TableSpec {
             id: TABLE,
@@ -297,6 +298,7 @@ mod tests {
             durability: Durability::Commit,
             lateness_s: 3_600,
             compaction: CompactionOptions::default(),
+            space: Default::default(),
             content: Content::Whole,
             live: None,
             clustering: CLUSTERING.to_vec(),

@@ -220,6 +220,7 @@ pub(in crate::store) fn dropped(state: &State, given: &[TableSpec]) -> Vec<Table
             durability,
             lateness_s,
             compaction,
+            space: Default::default(),
             content: if state.loading.contains(&id) { Content::Loading } else { Content::Whole },
             clustering: Vec::new(),
             columns,

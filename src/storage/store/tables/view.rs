@@ -1,7 +1,6 @@
 //! A table's view: the immutable set of memtables and SSTables that a read uses. It is swapped atomically.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use trefoil_model::{Stamp, Timestamp};
@@ -79,13 +78,6 @@ impl LiveFile {
     pub(in crate::store) fn has_candidates(&self, now_s: i64) -> bool {
         let stats = self.sstable.stats();
         stats.tombstones > 0 || stats.expiries_s.is_some_and(|(first, _)| first <= now_s)
-    }
-
-    /// The approximate numbers of its partitions and rows in these vnodes.
-    pub(in crate::store) fn contents_of(&self, vnodes: &Range<u32>) -> (u64, u64) {
-        let spans = self.sstable.held_vnodes().contents();
-        let within = spans.filter(|span| vnodes.contains(&span.vnode.0));
-        within.fold((0, 0), |(partitions, rows), span| (partitions + span.partitions, rows + span.rows))
     }
 }
 

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::naive::{TABLE, partition_key, rows, value};
-use trefoil_model::level::Level;
 use trefoil_model::{Mutation, PartitionKey};
 
 use super::{Node, identity};
@@ -47,22 +46,22 @@ fn assert_found(found: &PartitionSize, partition: u8, kilobytes: Range<u64>) {
 #[test]
 fn large_partitions_are_found_in_memtables_and_across_files_of_both_formats() {
     let mut node = Node::new();
-    node.store.use_formats_of(Level::ONE);
     write_wide(&mut node, 1, 0..400);
     write_narrow(&mut node, 0..100, 0, 1_000);
     let found = largest(&node, 5);
     assert_eq!(found.len(), 1);
     assert_found(&found[0], 1, 390..430);
-    node.flush();
+    node.flush_in_format_3();
 
     // Partition 2 is the smaller one in every file, and the larger one in all.
     for file in 0..4 {
-        if file == 2 {
-            node.store.use_formats_of(Level::NEWEST);
-        }
         write_wide(&mut node, 2, file * 150..(file + 1) * 150);
         write_wide(&mut node, 10 + file as u8, 0..250);
-        node.flush();
+        if file < 2 {
+            node.flush_in_format_3();
+        } else {
+            node.flush();
+        }
     }
     write_wide(&mut node, 2, 600..700);
     let node = node.restart();
@@ -90,12 +89,11 @@ fn a_census_does_not_keep_a_flushed_memtable_in_memory() {
 /// The same keys begin the blocks of every file, so their samples add up to large sizes.
 #[test]
 fn files_of_equal_layout_have_no_large_partition_and_their_partitions_count_once() {
-    for level in [Level::ONE, Level::NEWEST] {
+    for flush in [Node::flush_in_format_3 as fn(&Node), Node::flush] {
         let mut node = Node::new();
-        node.store.use_formats_of(level);
         for row in 0..10 {
             write_narrow(&mut node, 0..100, row, 1_000);
-            node.flush();
+            flush(&node);
         }
         assert_eq!(largest(&node, 5), Vec::new());
         let estimate = census(&node, &ALL).estimate();

@@ -100,7 +100,7 @@ fn a_compaction_cannot_share_an_input_or_omit_an_output() {
     assert_fires(&node, "two compactions", claim);
 
     let mut new = store.files.begin();
-    new.create(&store.manifest, &table.spec(), inputs[0].meta.stamps, (1, 1), Age::Young).unwrap();
+    new.create(&store.manifest, &table.spec(), inputs[0].meta.stamps, Age::Young).unwrap();
     assert_fires(&node, "but publishes 0", || store.merger().replace_files(&table, &inputs, new, Vec::new(), None));
 }
 

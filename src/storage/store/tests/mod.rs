@@ -37,6 +37,7 @@ mod growth;
 mod indexes;
 mod invariants;
 mod law;
+mod legacy;
 mod load;
 mod ownership;
 mod paged;
@@ -69,6 +70,7 @@ fn options() -> StoreOptions {
         memtable_budget_bytes: 1 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     }
 }
 
@@ -80,6 +82,7 @@ fn spec(id: TableId) -> TableSpec {
         durability: Durability::Commit,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: CLUSTERING.to_vec(),

@@ -1,25 +1,29 @@
 //! A store with SSTables of format 4: when it writes them, their damage, and opening many at the start.
 
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
-use trefoil_model::level::Level;
 use trefoil_model::{Class, Direction, Error, Vnode};
 
 use super::{KEYSPACE, Node, identity, options, read_partition, scan};
 use crate::compaction::Unpaced;
-use crate::store::{Access, Cleared, Store};
+use crate::store::{Access, Cleared, Store, StoreOptions};
 use crate::vfs::faulty::{FaultyVfs, Operation};
 use crate::vfs::memory::MemoryVfs;
 
 const FOOTER_BYTES: u64 = 112;
 const PARTITIONS: u8 = 20;
 
-fn flush_partitions(node: &mut Node) {
+fn write_partitions(node: &mut Node) {
     (0..PARTITIONS).for_each(|number| node.write(&rows(number, (0..5).map(|row| (row, value("v", 1))))));
+}
+
+fn flush_partitions(node: &mut Node) {
+    write_partitions(node);
     node.flush();
 }
 
@@ -56,19 +60,10 @@ fn quarantined(node: &Node) -> Vec<PathBuf> {
 }
 
 #[test]
-fn each_level_writes_its_format_and_a_compaction_rewrites_older_ones() {
-    for (level, compacted) in [(1, 3), (2, 3), (3, 4), (4, 5), (5, 5), (6, 6)] {
-        let mut node = Node::new();
-        node.store.use_formats_of(Level(level));
-        (0..2).for_each(|_| flush_partitions(&mut node));
-        assert_eq!(versions(&node), [compacted.min(4); 2], "level {level}");
-        node.compact();
-        assert_eq!(versions(&node), [compacted], "level {level}");
-    }
-
+fn a_flush_writes_format_4_and_a_compaction_rewrites_older_ones() {
     let mut node = Node::new();
-    node.store.use_formats_of(Level::ONE);
-    flush_partitions(&mut node);
+    write_partitions(&mut node);
+    node.flush_in_format_3();
     let expected = node.scan(TABLE);
     let mut node = node.checked();
     flush_partitions(&mut node);
@@ -155,6 +150,24 @@ fn space_amplification_is_estimated_without_reading_a_leaf() {
     }
 }
 
+thread_local! {
+    /// The disk whose calls [`open_on_three_threads`] counts.
+    static DISK: RefCell<Option<FaultyVfs>> = const { RefCell::new(None) };
+    /// The number of files that it was given, and how many its threads have opened.
+    static HELPED: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
+}
+
+fn open_on_three_threads(count: usize, open: &(dyn Fn() + Sync)) {
+    let faulty = DISK.take().unwrap();
+    let opens = faulty.calls(Operation::Open);
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(open);
+        }
+    });
+    HELPED.set((count, faulty.calls(Operation::Open) - opens));
+}
+
 /// Restarts a store of so many files with three helper threads. Returns how often it asked whether a file exists.
 fn stats_of_a_start(files: u8) -> u64 {
     let faulty = FaultyVfs::new(Arc::new(MemoryVfs::new()));
@@ -166,17 +179,13 @@ fn stats_of_a_start(files: u8) -> u64 {
     let expected = node.scan(TABLE);
     let Node { vfs, tables, store, sequence } = node;
     drop(store);
-    let (before, mut helped) = (faulty.calls(Operation::Exists), (0, 0));
-    let opened = Store::open_in_parallel(vfs.clone(), options(), identity(), &tables, Level::NEWEST, |count, open| {
-        let opens = faulty.calls(Operation::Open);
-        std::thread::scope(|scope| {
-            for _ in 0..3 {
-                scope.spawn(open);
-            }
-        });
-        helped = (count, faulty.calls(Operation::Open) - opens);
-    });
-    assert_eq!(helped, (usize::from(files), u64::from(files)));
+
+    let before = faulty.calls(Operation::Exists);
+    DISK.set(Some(faulty.clone()));
+    let options = StoreOptions { opening_threads: Some(open_on_three_threads), ..options() };
+    let opened = Store::open(vfs.clone(), options, identity(), &tables);
+    assert_eq!(HELPED.get(), (usize::from(files), u64::from(files)));
+
     let stats = faulty.calls(Operation::Exists) - before;
     assert_eq!(Node { vfs, tables, store: opened.unwrap(), sequence }.scan(TABLE), expected);
     stats

@@ -4,7 +4,6 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 
 use crate::naive::{rows, value};
-use trefoil_model::level::Level;
 use trefoil_model::{PartitionKey, Scaling, Token};
 
 use super::*;
@@ -13,10 +12,9 @@ use super::*;
 /// `mutation` makes a row from its number and a timestamp.
 fn amplification(flushes: &[Range<i32>], mutation: impl Fn(i32, i64) -> Mutation) -> f64 {
     let mut node = Node::new();
-    node.store.use_formats_of(Level::ONE);
     for (timestamp, numbers) in (1..).zip(flushes) {
         numbers.clone().for_each(|number| node.write(&mutation(number, timestamp)));
-        node.store.flush(Some(TABLE)).unwrap();
+        node.flush_in_format_3();
     }
     node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification
 }

@@ -40,10 +40,6 @@ const LOG_BYTES_PER_BUDGET: u64 = 2;
 /// The log's size causes no flush below this many segments, because a flush frees only whole segments.
 const LOG_SEGMENTS_LEAST: u64 = 4;
 
-/// The minimum memory of a row in a memtable, including its key and handles. A row count estimated from it may be too
-/// high.
-const ROW_IN_MEMORY_LEAST_BYTES: u64 = 48;
-
 /// Chooses memtables and writes them to SSTables, one at a time.
 pub(in crate::store) struct Flusher<'a> {
     options: &'a StoreOptions,
@@ -134,8 +130,7 @@ impl Flusher<'_> {
 
     /// Writes a memtable to a new SSTable, opens it and indexes it.
     fn write_sstable(&self, table: &Table, frozen: &Frozen, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
-        let keys = (frozen.memtable.partitions(), frozen.memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES);
-        let mut builder = new.create(self.manifest, &table.spec(), frozen.stamps, keys, Age::Flushed)?;
+        let mut builder = new.create(self.manifest, &table.spec(), frozen.stamps, Age::Flushed)?;
         frozen.memtable.pour(&mut builder)?;
         let files = self.files.open_new([builder.finish()?])?;
         self.indexer.index_new(table, &[], &files, &Unpaced)?;

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Error, Result, Stamp, Stream, TableId, TokenRange, Vnode, VnodeBits};
+use trefoil_model::{Error, Result, Stamp, Stream, TableId, TokenRange, VnodeBits};
 
 use crate::compaction::{self, Cut};
 use crate::sstable::{Sstable, SstableMeta};
@@ -195,8 +195,7 @@ impl Loader<'_> {
         let cut = Cut::new(self.vnode_bits, expected.density_bytes, spec.compaction.target_bytes());
 
         let mut new = self.files.begin();
-        let keys = (expected.partitions, expected.rows);
-        let mut begin = |_: Vnode| new.create(self.manifest, &table.spec(), expected.stamps, keys, Age::Old);
+        let mut begin = || new.create(self.manifest, &table.spec(), expected.stamps, Age::Old);
         let written = compaction::write(stream, cut, &mut begin)?;
         new.keep();
         Ok(written)

@@ -32,6 +32,7 @@ pub fn open_with(directory: &Path, memtable_budget_bytes: u64, cache_bytes: u64)
         memtable_budget_bytes,
         cache_bytes,
         snapshots: Default::default(),
+        opening_threads: None,
     };
     let table = TableSpec {
         id: data::table(),
@@ -39,6 +40,7 @@ pub fn open_with(directory: &Path, memtable_budget_bytes: u64, cache_bytes: u64)
         durability: Durability::Periodic,
         lateness_s: 3_600,
         compaction: CompactionOptions::default(),
+        space: Default::default(),
         content: Default::default(),
         live: None,
         clustering: vec![(Type::Int, Order::Ascending)],

@@ -87,6 +87,7 @@ impl Node {
             memtable_budget_bytes: 256 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let identity = Identity { cluster, node: NODE, vnode_bits };
         let mut clock = HybridClock::new(Stamp(0), Stamp(0));
@@ -147,11 +148,13 @@ impl Node {
         self.store.flush(None).unwrap();
     }
 
-    /// Moves all data to SSTables without index files, as below level 3.
+    /// Moves all data to SSTables without index files, as if the indexes and views were declared later.
     pub fn flush_unindexed(&self) {
-        self.store.use_formats_of(Level::TWO);
+        let unindexed = |table: &Arc<Table>| Arc::new(Table { options: Default::default(), ..Table::clone(table) });
+        let tables: Vec<Arc<Table>> = self.state.tables().map(unindexed).collect();
+        self.store.indexer().set_indexes(&tables);
         self.flush();
-        self.store.use_formats_of(Level::NEWEST);
+        self.store.indexer().set_indexes(self.state.tables());
     }
 
     pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>) -> Result<ResultPage> {
@@ -248,6 +251,7 @@ fn spec(state: &ClusterState, table: &Arc<Table>) -> TableSpec {
         durability: table.options.durability,
         lateness_s: table.options.lateness_s,
         compaction: table.options.compaction.clone(),
+        space: Default::default(),
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
         content: Content::Whole,

@@ -68,6 +68,7 @@ impl Alone {
             memtable_budget_bytes: 64 << 20,
             cache_bytes: 1 << 20,
             snapshots: Default::default(),
+            opening_threads: None,
         };
         let specs = crate::node::table_specs(&state);
         let store = Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &specs).unwrap());

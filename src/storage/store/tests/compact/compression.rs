@@ -1,15 +1,21 @@
 //! Which flushes and merges get which compression.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
-use trefoil_model::level::Level;
-use trefoil_model::{InertValue, Table, TableOptions};
+use crate::naive::{rows, value};
+use trefoil_model::{InertValue, TableOptions};
 
 use crate::compaction::Unpaced;
 use crate::store::tests::space::noise;
-use crate::store::tests::{KEYSPACE, Node, scan};
+use crate::store::tests::{Node, scan};
+use crate::store::{SpaceOptions, TableSpec};
+
+/// Changes the options of the first table, until the next restart.
+pub(super) fn set_space(node: &Node, space: SpaceOptions) {
+    let mut tables: Vec<TableSpec> = node.tables.clone();
+    tables[0].space = space;
+    node.store.table_lifecycle().set_tables(&tables).unwrap();
+}
 
 pub(super) fn set_class(node: &Node, class: Option<&str>) {
     let mut options = TableOptions::default();
@@ -17,8 +23,7 @@ pub(super) fn set_class(node: &Node, class: Option<&str>) {
         let map = [("class".to_owned(), class.to_owned())].into();
         options.inert.insert("compression".to_owned(), InertValue::Map(map));
     }
-    let table = Table { id: TABLE, keyspace: KEYSPACE, name: "t".to_owned(), version: 1, columns: Vec::new(), options };
-    node.store.set_compression([&Arc::new(table)]);
+    set_space(node, SpaceOptions::of(&options));
 }
 
 /// Rows of 2 KB, which lz4 halves, and zstd halves again.
@@ -37,12 +42,9 @@ fn counts(node: &Node) -> [usize; 2] {
 #[test]
 fn a_major_compaction_gives_a_lone_file_the_compression_of_its_table() {
     let mut node = Node::new();
-    node.store.use_formats_of(Level::THREE);
     flush_rows(&mut node, 0..50);
-    node.compact();
-    assert_eq!(counts(&node), [1, 0], "below level 4");
+    assert_eq!(counts(&node), [1, 0]);
     let expected = node.read(scan());
-    node.store.use_formats_of(Level::NEWEST);
 
     for (class, kilobytes) in [(None, 24..36), (Some("none"), 99..110), (Some("lz4"), 45..60), (Some("zstd"), 24..36)] {
         set_class(&node, class);

@@ -5,12 +5,12 @@ use std::ops::Range;
 use crate::naive::{TABLE, deletion, rows, value};
 use trefoil_model::{ColumnId, CompactionOptions, Row, Scaling};
 
-use super::compression::set_class;
+use super::compression::{set_class, set_space};
 use super::node_with;
 use crate::compaction::Unpaced;
-use crate::store::SnapshotScope;
 use crate::store::tests::space::noise;
 use crate::store::tests::{Node, scan};
+use crate::store::{SnapshotScope, SpaceOptions};
 
 /// A table that is merged for nothing but space. Its files have so few rows that their samples are complete.
 fn patient_node(target_size_mib: u32) -> Node {
@@ -59,7 +59,7 @@ fn a_changed_goal_applies_at_once() {
     let mut node = patient_node(1);
     (0..2).for_each(|_| flush_values(&mut node, 0..50, ColumnId(1), 800));
     for (goal_percent, is_due) in [(None, false), (Some(210), false), (Some(190), true)] {
-        node.store.set_space_goals([(TABLE, goal_percent)].into());
+        set_space(&node, SpaceOptions { compression: None, goal_percent });
         assert_eq!(merges(&node), is_due, "{goal_percent:?}");
     }
 }
@@ -83,7 +83,7 @@ fn with_zstd_the_reported_amplification_is_what_the_goal_is_compared_with() {
     let percent = (node.store.compaction_monitor().compaction_status(0).tables[0].space_amplification * 100.0) as u32;
     assert!(percent > 220, "{percent}");
     for (goal_percent, is_due) in [(percent + 2, false), (percent - 2, true)] {
-        node.store.set_space_goals([(TABLE, Some(goal_percent))].into());
+        set_space(&node, SpaceOptions { compression: None, goal_percent: Some(goal_percent) });
         assert_eq!(merges(&node), is_due, "{goal_percent}");
     }
 }

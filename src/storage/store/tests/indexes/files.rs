@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::naive::TABLE;
-use trefoil_model::level::Level;
 use trefoil_model::{Direction, Error, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
 
 use super::{
@@ -39,16 +38,13 @@ fn check(vfs: &MemoryVfs) -> CheckReport {
 }
 
 #[test]
-fn nothing_is_stored_below_level_3_and_the_job_catches_up() {
-    let mut indexed = Indexed::with_large_blocks(Arc::new(MemoryVfs::new()), vec![index(NUMBER)]);
-    indexed.node.store.use_formats_of(Level::TWO);
+fn the_job_indexes_a_file_that_is_older_than_the_index() {
+    let mut indexed = Indexed::with_large_blocks(Arc::new(MemoryVfs::new()), Vec::new());
     indexed.fill(0..20);
-    indexed.node.flush();
-    indexed.node.compact();
-    indexed.run_job();
+    indexed.node.flush_in_format_3();
+    indexed.declare(vec![index(NUMBER)]);
     assert_finds(&indexed, 20);
     assert_eq!((indexed.files("idx").len(), indexed.unindexed_bytes()), (0, indexed.node.store.status().sstable_bytes));
-    indexed.node.store.use_formats_of(Level::NEWEST);
     indexed.run_job();
     let (files, status) = (indexed.files("idx"), indexed.node.store.indexer().index_status().remove(0));
     assert_eq!((files.len(), status.unindexed_bytes), (1, 0));

@@ -85,6 +85,7 @@ pub fn options() -> StoreOptions {
         memtable_budget_bytes: 8 << 20,
         cache_bytes: 1 << 20,
         snapshots: Default::default(),
+        opening_threads: None,
     }
 }
 
