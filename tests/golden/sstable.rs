@@ -1,4 +1,4 @@
-//! A small SSTable; `docs/formats.md` goes through it byte by byte.
+//! A small SSTable, in the format that `docs/formats.md` specifies.
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
