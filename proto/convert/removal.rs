@@ -36,8 +36,5 @@ pub fn listed_event(v1::ClusterEvent { id, at_us, text, removal, .. }: v1::Clust
         let removed = removed_from_proto(&removed?).ok()?;
         Some(Removal { event: id.clone(), at, removed, keyspace, table, is_truncation: truncation })
     });
-    match removal {
-        Some(_) => ListedEvent { id, at, text, removal },
-        None => ListedEvent::of_text(id, at, text),
-    }
+    ListedEvent { id, at, text, removal }
 }

@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod drill;
+pub mod legacy;
 pub mod objects;
 pub mod restore;
 

@@ -3,6 +3,7 @@
 
 pub mod cql;
 pub mod events;
+mod legacy;
 pub mod metadata;
 pub mod ring;
 

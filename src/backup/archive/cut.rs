@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Result, Stamp};
 
+use crate::legacy::{follows_origins, lacks_restored_data};
 use crate::objects::{
     Chain, Coverage, Holding, Incomplete, Part, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
-    lacks_restored_data,
 };
 
 /// The earliest cut that is later than all data in the parts. `None` if there are no parts.
@@ -30,7 +30,8 @@ pub enum Completeness {
 pub struct Judgement {
     /// The newest metadata that any node had applied at the cut.
     pub state: ClusterState,
-    /// The nodes that do not count, because they had not loaded a restored table yet. Empty from cluster level 3 on.
+    /// The nodes that do not count, because they had not loaded a restored table yet. Empty unless a part is
+    /// from below cluster level 3.
     pub unloaded: Vec<NodeId>,
     /// The completeness of the backup without those nodes.
     pub completeness: Completeness,
@@ -50,7 +51,7 @@ pub fn judge(
     let mut unloaded = Vec::new();
     let has_origins = follows_origins(logs)?;
     for (part, heads) in logs {
-        if !has_origins && lacks_restored_data(part, heads, &state, (scope, began_at))? {
+        if !has_origins && lacks_restored_data(part, heads, &state, scope, began_at)? {
             chains.remove(&part.node);
             unloaded.push(part.node);
         }
@@ -66,16 +67,6 @@ pub fn judge(
             Err(incomplete) => Completeness::Short(incomplete),
         };
     Ok(Some(Judgement { state, unloaded, completeness }))
-}
-
-/// Whether a restore judges each table of these parts by itself, and adds the data that was still being loaded.
-fn follows_origins(logs: &[(&Part, &[PieceHead])]) -> Result<bool> {
-    for (part, _) in logs {
-        if ClusterState::decode(part.state.clone())?.level() < Level::THREE {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// The vnodes of which a node has a copy at the cut.

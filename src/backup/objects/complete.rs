@@ -9,12 +9,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
 
 use super::coverage::{Coverage, Quorum};
-use super::objects::manifest::Scope;
 use super::objects::part::Part;
 use super::objects::piece::PieceHead;
 use super::reach::RequiredRegions;
@@ -99,32 +97,6 @@ impl Chain {
         }
         Err(Incomplete::NotClosed { node, told: heads.last().map(|head| head.told) })
     }
-}
-
-/// Whether the node of `part` had yet to load an open, restored table of `scope` at any time since the backup began.
-/// Its files then lack data that no mutation ID accounts for, so the part must not count. `heads` are the node's, from
-/// the part's first log chunk on; `at_cut` is the newest state that any node knew at the cut.
-pub fn lacks_restored_data(
-    part: &Part,
-    heads: &[PieceHead],
-    at_cut: &ClusterState,
-    (scope, began_at): (Scope, Stamp),
-) -> trefoil_model::Result<bool> {
-    let is_pending = |state: &ClusterState| {
-        state.loads().tables_to_catch_up(part.node).any(|table| scope.covers(Scope::Table(table), state))
-    };
-
-    // `began_at` comes from another node's clock, so allow for skew.
-    let since = Stamp(began_at.0.saturating_sub(2 * AHEAD_MAX_US));
-    let mut states = heads.iter().flat_map(|head| &head.states).peekable();
-    while let Some(known) = states.next() {
-        let was_in_force = states.peek().is_none_or(|next| next.applied_at > since);
-        if was_in_force && is_pending(&ClusterState::decode(known.state.clone())?) {
-            return Ok(true);
-        }
-    }
-
-    Ok(is_pending(at_cut) || is_pending(&ClusterState::decode(part.state.clone())?))
 }
 
 /// Checks that the nodes that are `present`, each with a part and a complete chain of log chunks, form a quorum for

@@ -42,7 +42,7 @@ mod tests;
 mod thinning;
 pub mod writer;
 
-pub use complete::{Chain, Incomplete, check, check_regions, lacks_restored_data};
+pub use complete::{Chain, Incomplete, check, check_regions};
 pub use coverage::{Coverage, Holding, has_moved};
 pub use followed::{FollowedBackup, LogCursor, ReachCache, restorable};
 pub(crate) use left_out::SAMPLE_CHUNKS;

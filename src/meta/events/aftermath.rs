@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use trefoil_model::{Stamp, TableId};
 use uuid::Uuid;
 
-use super::older_records;
 use super::removal::{ListedEvent, Removal, Removed};
+use crate::legacy::event_text;
 use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord, RewindPhase, UndoOutcome};
 
 /// The events after one removal.
@@ -84,7 +84,7 @@ impl<'a> Aftermath<'a> {
                 Fact::TableRewind => true,
                 Fact::PartitionRewind { .. } => false,
             });
-            if is_on_record { is_undone(since_rewind, later.removed) } else { older_records::is_undone(events, later) }
+            if is_on_record { is_undone(since_rewind, later.removed) } else { event_text::is_undone(events, later) }
         };
 
         // The times of events come from different clocks, so the metadata decides which removals are later.
@@ -107,7 +107,7 @@ impl<'a> Aftermath<'a> {
         match self.source {
             Source::History => recorded,
             Source::Events { events, .. } => {
-                recorded.or_else(|| older_records::partition_rewind(events, table, self.removal))
+                recorded.or_else(|| event_text::partition_rewind(events, table, self.removal))
             }
         }
     }
@@ -132,7 +132,7 @@ fn has_unexplained_id(
             explained.extend(rewind.tables.iter().map(|table| table.new));
         } else if *phase == RewindPhase::Complete {
             // Whether a later removal is still undone depends on the rewind's event.
-            let is_listed = older_records::has_complete_rewind(events, rewind.id);
+            let is_listed = event_text::has_complete_rewind(events, rewind.id);
             for table in &rewind.tables {
                 if is_listed || !removal.concerns((table.keyspace_name.as_str(), table.name.as_str())) {
                     explained.insert(table.old);

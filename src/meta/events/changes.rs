@@ -8,8 +8,8 @@ use uuid::Uuid;
 use super::removal::Removal;
 use super::{Event, Topic};
 use crate::metadata::{
-    ClusterState, Epoch, Level, Plan, PlanOutcome, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
-    RewindPhase, removals_between,
+    ClusterState, Epoch, Plan, PlanOutcome, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RewindPhase,
+    removals_between,
 };
 use crate::ring::NodeState;
 
@@ -266,11 +266,9 @@ fn undos(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
 }
 
 fn removals(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    if after.level() >= Level::THREE {
-        let records = removals_between(before, after, Stamp::default());
-        let events = records.iter().filter_map(Removal::of_record);
-        found.extend(events.map(|(_, event)| (event.topic, event.text, event.cause)));
-    }
+    let records = removals_between(before, after, Stamp::default());
+    let events = records.iter().filter_map(Removal::of_record);
+    found.extend(events.map(|(_, event)| (event.topic, event.text, event.cause)));
 }
 
 fn rewinds(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {

@@ -7,7 +7,6 @@
 
 pub mod aftermath;
 mod changes;
-mod older_records;
 pub mod removal;
 
 use std::collections::BTreeMap;
@@ -19,10 +18,11 @@ use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Corrupt, NodeId, Result, Stamp, wire_enum, wire_struct};
 
+use crate::legacy::event_text;
 use crate::metadata::{ClusterState, Epoch};
 
 pub use changes::changes;
-use removal::{ListedEvent, Removal};
+use removal::{BEFORE_ID, ListedEvent, Removal};
 
 /// A journal keeps this many of the newest events.
 pub const EVENTS_MAX: usize = 10_000;
@@ -93,8 +93,8 @@ impl Event {
     /// Twelve hex digits that identify the event on every node. The ID of a TRUNCATE or DROP never changes. The ID of
     /// another change of the metadata can, if the node that saw it first skipped epochs.
     pub fn id(&self) -> String {
-        let digest = match (self.epochs, older_records::removed_id(&self.text)) {
-            (Some(_), Some(removed)) => Sha256::of(removed),
+        let digest = match (self.epochs, self.text.split_once(BEFORE_ID)) {
+            (Some(_), Some((_, removed))) => Sha256::of(removed),
             (Some((_, through)), None) => Sha256::of(format!("{through} {}", self.text)),
             (None, _) => Sha256::of(self.to_wire()),
         };
@@ -132,7 +132,7 @@ impl Journal {
             let id = (event.epochs.is_some() && event.topic == Topic::Command).then(|| event.id());
             let removal = id.and_then(|id| match recorded.remove(&id) {
                 Some((_, removal)) => removal.map(|removal| Removal { at: event.at, ..removal }),
-                None => older_records::removal(&id, event.at, &event.text),
+                None => event_text::removal(&id, event.at, &event.text),
             });
             all.push((event.clone(), removal));
         }

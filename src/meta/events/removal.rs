@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::{Event, Topic, older_records};
+use super::{Event, Topic};
 pub(crate) use crate::metadata::Removed;
 use trefoil_model::Stamp;
 
@@ -18,13 +18,13 @@ pub const EVENT_SKEW_US_MAX: i64 = 500_000;
 const COMMAND_US_MAX: i64 = 30_000_000;
 
 /// A node records a change of the metadata within this many microseconds, by any node's clock.
-pub(super) const RECORDING_US_MAX: i64 = 5_000_000;
+pub(crate) const RECORDING_US_MAX: i64 = 5_000_000;
 
 /// A restore to at most this many microseconds after a removal gets a warning.
 pub const WARNED_US: i64 = 600_000_000;
 
 /// Precedes the removed ID in the text of an event.
-pub(super) const BEFORE_ID: &str = "; its ID was ";
+pub(crate) const BEFORE_ID: &str = "; its ID was ";
 
 /// An event with the fields that nodes list and restores need.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,11 +66,6 @@ pub enum Before {
 }
 
 impl ListedEvent {
-    /// An event that the history in the metadata does not describe.
-    pub fn of_text(id: String, at: Stamp, text: String) -> ListedEvent {
-        ListedEvent { removal: older_records::removal(&id, at, &text), id, at, text }
-    }
-
     /// Whether this event records a call that may have caused the removal.
     fn commands(&self, removal: &Removal) -> bool {
         let Some((_, object)) = self.text.split_once(": ") else { return false };

@@ -80,6 +80,10 @@ fn listed(before: &ClusterState, after: &ClusterState, at: Stamp) -> Vec<ListedE
     Journal::from_iter(changes(before, after, at)).listed(after)
 }
 
+fn event(id: &str, at: Stamp, text: String) -> ListedEvent {
+    ListedEvent { id: id.to_owned(), at, text, removal: None }
+}
+
 fn removal(before: &ClusterState, after: &ClusterState) -> Removal {
     listed(before, after, AT)[0].removal.clone().unwrap()
 }
@@ -224,11 +228,11 @@ fn a_later_removal_of_writes_must_be_undone_first() {
         assert_eq!(written.purged_tables(&first, &here, AT, 600 * SECOND), ["ks.t"]);
 
         let text = format!("Undo/RunUndo: event {} ({second})", second.event);
-        events.push(ListedEvent::of_text("undo".into(), Stamp(AT.0 + 2), text));
+        events.push(event("undo", Stamp(AT.0 + 2), text));
         let undone = plan(&events, true);
         assert!(undone.must_follow().is_none() && undone.warnings.is_empty());
 
-        events.push(ListedEvent::of_text("end".into(), Stamp(AT.0 + 3), format!("undo {UNDO} was cancelled")));
+        events.push(event("end", Stamp(AT.0 + 3), format!("undo {UNDO} was cancelled")));
         assert_eq!(plan(&events, true).must_follow(), Some(&second));
     }
 }
@@ -474,7 +478,7 @@ fn partitions_that_were_rewound_to_a_time_after_the_removal_are_found() {
         let text =
             format!("PartitionRewind/Run: partitions of table ks.{table} to {target} (keys: 1); undo with --at 7");
         let mut events = listed(&before, &here, AT);
-        events.push(ListedEvent::of_text("e".into(), Stamp(AT.0 + after_us), text));
+        events.push(event("e", Stamp(AT.0 + after_us), text));
         planned(&before, &here)
             .unwrap()
             .find_rewound_tables(&removal, &Aftermath::of(&removal, (&before, &here), &events), &here)

@@ -1,6 +1,7 @@
 //! Restores that finish on a quorum. Nodes 1 and 5 share zone eu/a, 2 is eu/b, 3 is eu/c, and 4 is in another region.
 
-use trefoil_backup::objects::{Part, PieceHead, Scope, StateAt, lacks_restored_data};
+use trefoil_backup::legacy::lacks_restored_data;
+use trefoil_backup::objects::{Part, PieceHead, Scope, StateAt};
 use trefoil_model::Stamp;
 
 use super::restore::{after, begun};
@@ -103,7 +104,7 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
             names: Default::default(),
             states: vec![known(&pending, 10), known(&done, 30)],
         };
-        lacks_restored_data(&part, &[head], &done, (scope, Stamp(began_s * SECOND))).unwrap()
+        lacks_restored_data(&part, &[head], &done, scope, Stamp(began_s * SECOND)).unwrap()
     };
     assert!(lacks(3, Scope::All, 20) && lacks(3, Scope::Table(T), 5));
     assert!(!lacks(3, Scope::All, 40), "it had caught up before");

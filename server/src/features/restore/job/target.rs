@@ -47,17 +47,23 @@ impl RewindTarget {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_model::Stamp;
+    use trefoil_model::{KeyspaceId, Stamp, TableId};
 
     use super::*;
 
     #[test]
     fn each_recent_removal_of_a_rewound_table_is_warned_of_once() {
-        let event = |id: &str, text: String| ListedEvent::of_text(id.to_owned(), Stamp(1_000_000_000), text);
+        let event = |id: &str, table: &str, removed| {
+            let at = Stamp(1_000_000_000);
+            let is_truncation = !table.is_empty();
+            let removal =
+                Removal { event: id.into(), at, removed, keyspace: "ks".into(), table: table.into(), is_truncation };
+            ListedEvent { id: id.into(), at, text: String::new(), removal: Some(removal) }
+        };
         let events = vec![
-            event("e1", format!("table ks.a was truncated; its ID was {}", Uuid::from_u128(1))),
-            event("e2", format!("table ks.other was truncated; its ID was {}", Uuid::from_u128(2))),
-            event("e3", "keyspace ks was dropped; its ID was 1".to_owned()),
+            event("e1", "a", Removed::Table(TableId(Uuid::from_u128(1)))),
+            event("e2", "other", Removed::Table(TableId(Uuid::from_u128(2)))),
+            event("e3", "", Removed::Keyspace(KeyspaceId(1))),
         ];
         let names = ["a", "b"].map(|name| ("ks".to_owned(), name.to_owned()));
         let warnings = |when: When| RewindTarget::At(when, events.clone()).warnings(&names, None);

@@ -124,7 +124,10 @@ fn the_history_lists_a_removal_under_the_id_of_its_event() {
 
     assert_eq!(seen.len(), 1);
     assert_eq!((&remembered.id, &remembered.text, remembered.at), (&seen[0].id, &seen[0].text, AT));
-    assert_eq!(*remembered, ListedEvent::of_text(remembered.id.clone(), AT, remembered.text.clone()));
+
+    // Without the history, the text of the event gives the same removal.
+    let journal = Journal::from_iter(changes(&before, &here, AT));
+    assert_eq!(journal.listed(&before), std::slice::from_ref(remembered));
 }
 
 #[test]

@@ -1,13 +1,14 @@
-//! Reads removals, rewinds and undos from the texts of events, where the history in the metadata does not have them:
-//! below cluster level 5, and for removals from before it. The words are those that the releases have written.
+//! Reads removals, rewinds and undos from the texts of events. The history in the metadata begins at cluster level 5,
+//! and evicts its oldest records, so only the event log knows of an earlier TRUNCATE or DROP and of what followed it.
+//! The words are those that the releases have written.
 
 use trefoil_model::{KeyspaceId, Stamp, TableId};
 use uuid::Uuid;
 
-use super::removal::{BEFORE_ID, Before, ListedEvent, RECORDING_US_MAX, Removal, Removed};
+use crate::events::removal::{BEFORE_ID, Before, ListedEvent, RECORDING_US_MAX, Removal, Removed};
 
 /// The removal that an event records, if any.
-pub(super) fn removal(event: &str, at: Stamp, text: &str) -> Option<Removal> {
+pub(crate) fn removal(event: &str, at: Stamp, text: &str) -> Option<Removal> {
     let (what, id) = text.split_once(BEFORE_ID)?;
     let (subject, verb) = what.split_once(" was ")?;
     let (removed, (keyspace, table)) = match subject.split_once(' ')? {
@@ -22,13 +23,8 @@ pub(super) fn removal(event: &str, at: Stamp, text: &str) -> Option<Removal> {
     Some(Removal { event: event.to_owned(), at, removed, keyspace, table, is_truncation })
 }
 
-/// The removed ID in the text of such an event.
-pub(super) fn removed_id(text: &str) -> Option<&str> {
-    text.split_once(BEFORE_ID).map(|(_, id)| id)
-}
-
 /// When partitions of a table were rewound to a time that may follow the `removal`.
-pub(super) fn partition_rewind(events: &[ListedEvent], table: &str, removal: &Removal) -> Option<Stamp> {
+pub(crate) fn partition_rewind(events: &[ListedEvent], table: &str, removal: &Removal) -> Option<Stamp> {
     let subject = format!(": partitions of table {}.{table} to ", removal.keyspace);
     let is_match = |event: &&ListedEvent| {
         let target = event.text.split_once(&subject);
@@ -48,14 +44,14 @@ pub(super) fn partition_rewind(events: &[ListedEvent], table: &str, removal: &Re
 }
 
 /// Whether an event records that this rewind has replaced its tables.
-pub(super) fn has_complete_rewind(events: &[ListedEvent], rewind: Uuid) -> bool {
+pub(crate) fn has_complete_rewind(events: &[ListedEvent], rewind: Uuid) -> bool {
     let text = format!("rewind {rewind} is complete");
     events.iter().any(|event| event.text.starts_with(&text))
 }
 
 /// Whether the `removal` is known to be undone. Events do not say to which undo an outcome belongs, so any load that
 /// was cancelled since its latest undo began, and any rewind, leaves that in doubt.
-pub(super) fn is_undone(events: &[ListedEvent], removal: &Removal) -> bool {
+pub(crate) fn is_undone(events: &[ListedEvent], removal: &Removal) -> bool {
     let command = format!("Undo/RunUndo: event {} ", removal.event);
     let Some(began) = events.iter().rfind(|event| event.text.starts_with(&command)) else { return false };
 
