@@ -58,7 +58,7 @@ process-memory  | --test cluster overload::process_memory:: -- --test-threads=1 
 regions-latency | --test cluster regions::latency:: -- --ignored | rate=1000 seconds=30 rows=100000 vnodes=1024
                 | LOCAL_QUORUM p50 and p99 in one region, in two, and during audits; use profile=release | -
 regions-traffic | --test cluster regions::traffic::         | writes=50000 vnodes=1024
-                | bytes between two regions per write, at level 1, at the newest level and after a cut | -
+                | bytes between two regions per write, while connected and after a cut | -
 flights         | --test cluster flights::                  | file=
                 | back up and restore a CSV file of flights, by default the sample | -
 catch-up        | --test cluster regions::catch_up::        | mib=20 vnodes=1024

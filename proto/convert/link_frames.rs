@@ -1,4 +1,4 @@
-//! The bytes of a framed link between nodes (level 3): a preamble, then messages that are prefixed with their lengths.
+//! The bytes of a link between nodes: a preamble, then messages that are prefixed with their lengths.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;

@@ -6,10 +6,8 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status, Streaming};
 use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::Consistency::All;
@@ -23,16 +21,52 @@ use crate::cluster::Cluster;
 use crate::tls::logs;
 use crate::wait::PATIENCE;
 
-/// A link to node 1, and what node 1 said first.
-pub async fn link(
-    cluster: &Cluster,
-    hello: Option<Hello>,
-) -> Result<(mpsc::Sender<PeerMessage>, Streaming<PeerMessage>), Status> {
-    let (send, messages) = mpsc::channel(4);
-    send.send(PeerMessage { hello, ..PeerMessage::default() }).await.unwrap();
-    let mut replies = stub(cluster).await.link(ReceiverStream::new(messages)).await?.into_inner();
-    replies.message().await?.and_then(|first| first.hello).ok_or_else(|| Status::internal("no greeting came back"))?;
-    Ok((send, replies))
+/// An open link to node 1.
+pub struct Link {
+    socket: TcpStream,
+    buffer: BytesMut,
+}
+
+impl Link {
+    /// Connects, and completes the handshake.
+    pub async fn open(cluster: &Cluster, hello: Hello) -> Link {
+        let mut socket = TcpStream::connect(cluster.node(1).place.peer).await.unwrap();
+        socket.write_all(PREAMBLE).await.unwrap();
+        let mut link = Link { socket, buffer: BytesMut::new() };
+        link.send(&PeerMessage { hello: Some(hello), ..PeerMessage::default() }).await;
+
+        read_preamble(&mut link.socket).await;
+        let first = link.receive().await;
+        assert!(first.hello.is_some(), "{first:?}");
+        link
+    }
+
+    pub async fn send(&mut self, message: &PeerMessage) {
+        let mut bytes = Vec::new();
+        put_frame(&mut bytes, message);
+        self.socket.write_all(&bytes).await.unwrap();
+    }
+
+    async fn receive(&mut self) -> PeerMessage {
+        read_message(&mut self.socket, &mut self.buffer).await.expect("the link stays open")
+    }
+}
+
+async fn read_preamble(socket: &mut (impl AsyncRead + Unpin)) {
+    let mut preamble = [0_u8; 8];
+    socket.read_exact(&mut preamble).await.unwrap();
+    assert_eq!(&preamble[..], PREAMBLE);
+}
+
+/// The node's next message; `None` at the end of the link.
+async fn read_message(socket: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Option<PeerMessage> {
+    loop {
+        match take_frame(buffer, 1 << 20).unwrap() {
+            Frame::Message(bytes) => return Some(PeerMessage::decode(bytes).unwrap()),
+            Frame::Incomplete(_) => assert!(socket.read_buf(buffer).await.unwrap() > 0, "closed without an end"),
+            Frame::End => return None,
+        }
+    }
 }
 
 /// Sends a whole framed link, and returns the node's messages up to its end.
@@ -42,16 +76,14 @@ pub async fn framed(mut socket: impl AsyncRead + AsyncWrite + Unpin, messages: &
     bytes.extend(END);
     socket.write_all(&bytes).await.unwrap();
     socket.flush().await.unwrap();
-    let (mut preamble, mut buffer, mut answers) = ([0_u8; 8], BytesMut::new(), Vec::new());
-    socket.read_exact(&mut preamble).await.unwrap();
-    assert_eq!(&preamble[..], PREAMBLE);
-    loop {
-        match take_frame(&mut buffer, 1 << 20).unwrap() {
-            Frame::Message(bytes) => answers.push(PeerMessage::decode(bytes).unwrap()),
-            Frame::Incomplete(_) => assert!(socket.read_buf(&mut buffer).await.unwrap() > 0, "closed without an end"),
-            Frame::End => return answers,
-        }
+
+    read_preamble(&mut socket).await;
+    let mut buffer = BytesMut::new();
+    let mut answers = Vec::new();
+    while let Some(answer) = read_message(&mut socket, &mut buffer).await {
+        answers.push(answer);
     }
+    answers
 }
 
 async fn stub(cluster: &Cluster) -> PeerClient<Channel> {
@@ -81,8 +113,7 @@ pub async fn greeting(cluster: &Cluster) -> Hello {
 async fn a_link_of_a_stranger_is_refused() {
     let cluster = Cluster::start(1).await;
     let good = greeting(&cluster).await;
-    link(&cluster, Some(good.clone())).await.unwrap();
-    logs(cluster.node(1), &["peer connection established", "framed=true"]).await;
+    logs(cluster.node(1), &["peer connection established"]).await;
     let connect = async || TcpStream::connect(cluster.node(1).place.peer).await.unwrap();
     let first = |hello| PeerMessage { hello, ..PeerMessage::default() };
     // An operation that arrives with the handshake is answered, although the link has ended by then.
@@ -92,22 +123,19 @@ async fn a_link_of_a_stranger_is_refused() {
     assert_eq!(answers[0].hello.as_ref().map(|hello| hello.node_id), Some(1));
     assert!(answers.iter().flat_map(|message| &message.replies).map(|reply| reply.id).eq([7_u64]), "{answers:?}");
     let cases = [
-        (None, Code::InvalidArgument, "handshake"),
-        (Some(Hello { cluster_id: Bytes::from_static(&[9; 16]), ..good.clone() }), Code::FailedPrecondition, "cluster"),
-        (Some(Hello { cluster_id: Bytes::new(), ..good.clone() }), Code::FailedPrecondition, "cluster"),
-        (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), Code::FailedPrecondition, "versions 7 to 9"),
-        (Some(Hello { node_id: 1, ..good.clone() }), Code::FailedPrecondition, "node 1"),
-        (Some(Hello { target_id: 3, ..good.clone() }), Code::FailedPrecondition, "meant for node 3"),
-        (Some(Hello { node_id: 77, ..good.clone() }), Code::FailedPrecondition, "node 77"),
-        (Some(Hello { level_max: 0, level: 0, ..good.clone() }), Code::FailedPrecondition, "level 1 at most"),
-        (Some(Hello { level_max: 9, level: 9, ..good.clone() }), Code::FailedPrecondition, "is at level 9"),
+        (None, "handshake"),
+        (Some(Hello { cluster_id: Bytes::from_static(&[9; 16]), ..good.clone() }), "cluster"),
+        (Some(Hello { cluster_id: Bytes::new(), ..good.clone() }), "cluster"),
+        (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), "versions 7 to 9"),
+        (Some(Hello { node_id: 1, ..good.clone() }), "node 1"),
+        (Some(Hello { target_id: 3, ..good.clone() }), "meant for node 3"),
+        (Some(Hello { node_id: 77, ..good.clone() }), "node 77"),
+        (Some(Hello { level_max: 0, level: 0, ..good.clone() }), "level 1 at most"),
+        (Some(Hello { level_max: 9, level: 9, ..good.clone() }), "is at level 9"),
     ];
-    for (hello, code, names) in cases {
-        let answers = framed(connect().await, &[first(hello.clone())]).await;
+    for (hello, names) in cases {
+        let answers = framed(connect().await, &[first(hello)]).await;
         assert!(answers.len() == 1 && answers[0].refusal.contains(names), "{names}: {answers:?}");
-        let refused = link(&cluster, hello).await.expect_err(names);
-        assert_eq!(refused.code(), code, "{names}: {refused:?}");
-        assert!(refused.message().contains(names), "{names}: {refused:?}");
     }
     lives_on(&cluster).await;
 }
@@ -126,12 +154,12 @@ async fn garbage_in_a_link_is_answered_and_kept_out() {
         None,
     ]);
     let hello = greeting(&cluster).await;
-    let (send, mut replies) = link(&cluster, Some(hello)).await.unwrap();
+    let mut link = Link::open(&cluster, hello).await;
     for (id, op) in (0..).zip(ops) {
         let operations = vec![PeerOperation { id, timeout_ms: 5_000, placement: 0, op: op.clone(), trace_us: 0 }];
-        send.send(PeerMessage { operations, ..PeerMessage::default() }).await.unwrap();
+        link.send(&PeerMessage { operations, ..PeerMessage::default() }).await;
         let reply = loop {
-            let message = tokio::time::timeout(PATIENCE, replies.message()).await.expect("an answer").unwrap().unwrap();
+            let message = tokio::time::timeout(PATIENCE, link.receive()).await.expect("an answer");
             if let Some(reply) = message.replies.into_iter().next() {
                 break reply;
             }

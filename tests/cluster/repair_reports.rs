@@ -118,24 +118,10 @@ async fn a_proven_audit_does_not_hide_an_earlier_job_of_its_night() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_nightly_incremental_audit_needs_level_6_and_can_be_turned_off() {
-    let mut cluster = Cluster::prepare(1, Settings::default());
-    cluster.ids().for_each(|id| cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", "5"));
-    let cluster = &mut load(cluster, 6).await;
+async fn the_nightly_incremental_audit_runs_when_due_and_can_be_turned_off() {
+    let cluster = &mut load(Cluster::prepare(1, Settings::default()), 6).await;
 
-    let refusal = "needs cluster level 6, but the cluster is at level 5";
-    expect(cluster, "repair schedule --window 3h --incremental off", 1, &[refusal]).await;
-    let schedule = json(cluster, "repair schedule").await;
-    assert!(schedule["window_s"] == 4 * 3_600 && schedule["incremental"].is_null(), "{schedule}");
-    expect(cluster, "repair start --table app.kv --incremental --wait", 0, &["compares all rows"]).await;
-
-    assert_eq!(night(cluster).await.len(), 2);
-    let jobs = night(cluster).await;
-    assert!(jobs[1]["state"] == "cancelled" && jobs[1]["skipped"] == true, "{jobs:?}");
-    assert_eq!(metric(cluster, "incremental_due").await, 0);
-
-    // The first night at level 6 measures the pace of the full audit.
-    json(cluster, "upgrade finish").await;
+    // The first night measures the pace of the full audit.
     assert_eq!(metric(cluster, "incremental_due").await, 0);
     assert_eq!(night(cluster).await.len(), 2);
     await_metric(cluster, "incremental_due", 1).await;

@@ -107,13 +107,11 @@ async fn the_peer_port_admits_only_nodes_of_the_cluster_and_logs_why() {
 
 /// `channel` has the certificate of node 2.
 async fn cannot_claim_another_id(channel: Channel) {
-    let hello = PeerMessage { hello: Some(Hello { node_id: 3, ..Hello::default() }), ..PeerMessage::default() };
     let data = prost::Message::encode_to_vec(&report_request(3)).into();
     let whole = MessagePart { data, last: true, node_id: 0 };
     for status in [
         call(channel.clone(), 3).await.unwrap_err(),
         call(channel.clone(), 0).await.unwrap_err(),
-        PeerClient::new(channel.clone()).link(tokio_stream::iter([hello])).await.unwrap_err(),
         PeerTransferClient::new(channel).call(tokio_stream::iter([whole])).await.unwrap_err(),
     ] {
         assert!(status.message().contains("its certificate is that of node 2"), "{status:?}");

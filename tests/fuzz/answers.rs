@@ -6,7 +6,6 @@ use trefoil_model::{MutationName, NodeId};
 use trefoil_proto::v1;
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::told::Told;
-use trefoil_storage::store::digest::DIGEST_BYTES;
 
 use super::kept;
 
@@ -19,11 +18,8 @@ pub fn samples() -> Vec<Vec<u8>> {
     Told::new(names, Default::default()).encode(&mut told);
     let greeted = v1::Greeted { clock: 7, remembered: report.clone().into(), report: report.into(), rest: None };
     let found = v1::FoundSet { placement: 1, told: told.into(), ..Default::default() };
-    let key = |key: &'static str| v1::KeyDigest { key: key.into(), rows: 1, digest: vec![7; DIGEST_BYTES].into() };
-    let digests = v1::DigestAnswer { keys: vec![key("EWR"), key("JFK")], has_more: true, ..Default::default() };
-    let samples = vec![greeted.encode_to_vec(), found.encode_to_vec(), digests.encode_to_vec()];
+    let samples = vec![greeted.encode_to_vec(), found.encode_to_vec()];
     replication::greeted(greeted).unwrap();
     replication::found(found).unwrap();
-    replication::digest_page(&digests).unwrap();
     samples
 }

@@ -52,7 +52,6 @@ pub fn restore_order(data: &[u8]) {
 pub fn peer_answer(data: &[u8]) {
     let _ = v1::Greeted::decode(data).map(replication::greeted);
     let _ = v1::FoundSet::decode(data).map(replication::found);
-    let _ = v1::DigestAnswer::decode(data).map(|answer| replication::digest_page(&answer));
 }
 
 pub fn wanted(data: &[u8]) {

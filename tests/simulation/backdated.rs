@@ -23,7 +23,7 @@ use super::merge_audit::MergeAudit;
 use super::node::Node;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::{COUNTERS, PARTITIONS, ROWS};
-use super::shape::{is_moving, is_older};
+use super::shape::is_moving;
 
 /// How long a suspension lasts, in microseconds.
 const LEASE_US: i64 = 4_000_000;
@@ -38,7 +38,7 @@ const YEAR_US: i64 = 365 * 86_400 * 1_000_000;
 
 /// Whether the tables of a seed take backdated writes.
 pub fn is_backdating(seed: u64) -> bool {
-    !is_older(seed) && seed % if is_moving(seed) { 8 } else { 4 } == 3
+    seed % if is_moving(seed) { 8 } else { 4 } == 3
 }
 
 #[derive(Default)]

@@ -17,7 +17,7 @@ use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim, Tally};
 use super::schema::COUNTERS;
 use super::serial::SerialEvent;
-use super::shape::{DRAINING_FROM, SHARING_FROM, Shape, is_archiving, is_moving, is_serial, level_of, node_id};
+use super::shape::{DRAINING_FROM, SHARING_FROM, Shape, is_archiving, is_moving, is_serial, node_id};
 use super::workload::Workload;
 
 /// How long after the last fault replicas may take to become equal.
@@ -51,7 +51,7 @@ pub struct Report {
 /// Runs one seed to its end.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
-    let level = level_of(seed);
+    let level = crate::levels::of_seed(seed);
     let mut shape = match is_serial(seed) {
         _ if is_archiving(seed) => Shape::draw_archiving(&mut random, level, is_moving(seed)),
         true => Shape::draw_serial(&mut random, level, is_moving(seed)),
@@ -127,9 +127,7 @@ impl Cluster {
         if self.sim.shape.is_moving {
             self.sim.after(3_000_000, Event::Operate(Operation::Any));
         }
-        if self.sim.metadata.latest().level() >= Level::TWO {
-            self.sim.after(0, Event::Compare);
-        }
+        self.sim.after(0, Event::Compare);
         // A node that dies just before the calm is declared within 20 seconds.
         let end = if self.sim.shape.is_moving { Event::AwaitRest } else { Event::Inspect };
         self.sim.at(self.sim.shape.turmoil_us + self.sim.shape.settling_us(), end);

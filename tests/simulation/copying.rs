@@ -1,5 +1,5 @@
-//! Data of other replicas on its way: what was lost here is rebuilt, and a hole that no log can fill is filled, and
-//! replicas are merged after backdated writes, as [`trefoil_cluster::repair`] says. The shell around it, one slice at a time.
+//! Finds lost data and starts its rebuild (`streaming.rs`), and merges replicas after backdated writes, one keyspace
+//! vnode at a time. This is the shell around [`trefoil_cluster::repair::Copying`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,20 +7,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::Digest;
-use trefoil_cluster::repair::{
-    Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber,
-};
-use trefoil_meta::metadata::{Entry, Level};
+use trefoil_cluster::repair::{Copying, Found, MergeTask, Merges, PageAnswer, PageRound, Step, to_renumber};
+use trefoil_meta::metadata::Entry;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
-use trefoil_storage::store::{Access, Cleared};
+use trefoil_storage::store::Access;
 use trefoil_storage::vfs::Vfs;
 use uuid::Uuid;
 
 use super::audit::Audit;
-use super::copies::holders;
 use super::event::{Event, Message, Timer};
 use super::log::{Job, Ticket};
 use super::merge_audit::lowest_purge_watermark;
@@ -47,7 +43,7 @@ pub struct Copier {
     /// The quarantined files whose vnodes were withdrawn.
     quarantined: BTreeSet<Uuid>,
     pub merges: Merges,
-    /// Set if the copy under way is a merge.
+    /// The merge whose pages are being copied.
     merging: Option<MergeTask>,
 }
 
@@ -66,18 +62,15 @@ struct UnderWay {
 }
 
 enum Phase {
-    /// Others say what they have: of a slice that is to be rebuilt, or that was copied; or one of them, of a slice with a hole.
-    Asking(Purpose, BTreeMap<NodeId, Result<Found, String>>),
+    /// The other replicas report what they have.
+    Asking {
+        task: Box<MergeTask>,
+        /// The end of the merge's suspension.
+        until: Stamp,
+        found: BTreeMap<NodeId, Result<Found, String>>,
+    },
     Reading(Copying, PageRound, Arc<ReadCommand>),
     Writing(Copying),
-}
-
-enum Purpose {
-    Rebuild,
-    Finish(Box<Copying>),
-    Fill,
-    /// With the end of its suspension.
-    Merge(Box<MergeTask>, Stamp),
 }
 
 impl Node {
@@ -108,14 +101,9 @@ impl Node {
         match slices.is_empty() {
             true if self.damaged.is_none() && sim.damaged == Some(self.at) && is_current => sim.damaged = None,
             true => self.merge_next(sim),
-            false if self.state.level() >= Level::TWO => {
+            false => {
                 let quarantined = self.running().copier.quarantined.clone();
                 self.start_stream(sim, &slices, quarantined);
-            }
-            false => {
-                let slice = *sim.random.pick(&slices);
-                let others = holders(&self.state, slice).into_iter().filter(|node| *node != self.id()).collect();
-                self.ask_what_they_have(sim, slice, others, Purpose::Rebuild);
             }
         }
     }
@@ -129,15 +117,7 @@ impl Node {
         if !due.is_empty() {
             let task = sim.random.pick(&due).clone();
             let until = state.suspensions().suspended(task.table()).unwrap().until;
-            self.ask_what_they_have(sim, task.slice(), task.others(), Purpose::Merge(Box::new(task), until));
-        }
-    }
-
-    /// A hole that nobody's log can fill: the slice is compared with a replica that has the names.
-    pub fn fill_by_comparing(&mut self, sim: &mut Sim, slice: Slice, node: NodeId) {
-        if self.running().exchange.is_whole(slice) {
-            self.running().exchange.pin(slice);
-            self.ask_what_they_have(sim, slice, vec![node], Purpose::Fill);
+            self.ask_what_they_have(sim, Box::new(task), until);
         }
     }
 
@@ -204,11 +184,6 @@ impl Node {
         Ok(())
     }
 
-    fn ground(&self, sim: &Sim, slice: Slice) -> Ground {
-        let replicas = self.state.ring().replicas_of(self.state.keyspace(slice.0).unwrap(), slice.1);
-        Ground { replicas, tables: sim.shape.tables_of(&self.state, slice.0) }
-    }
-
     /// A number for the next question.
     pub fn question(&mut self) -> u64 {
         let run = self.run;
@@ -217,9 +192,10 @@ impl Node {
         run << 32 | copier.last
     }
 
-    fn ask_what_they_have(&mut self, sim: &mut Sim, slice: Slice, nodes: Vec<NodeId>, purpose: Purpose) {
+    fn ask_what_they_have(&mut self, sim: &mut Sim, task: Box<MergeTask>, until: Stamp) {
+        let slice = task.slice();
         let (mut waiting, mut found) = (BTreeSet::new(), BTreeMap::new());
-        for node in nodes {
+        for node in task.others() {
             let id = self.question();
             match self.send(sim, place_of(node), Message::AskFound { id, slice }) {
                 Ok(()) => drop(waiting.insert(id)),
@@ -227,7 +203,7 @@ impl Node {
             }
         }
         let until_us = sim.now_us + PATIENCE_US;
-        let under_way = UnderWay { slice, until_us, waiting, phase: Phase::Asking(purpose, found) };
+        let under_way = UnderWay { slice, until_us, waiting, phase: Phase::Asking { task, until, found } };
         let copier = &mut self.running().copier;
         (copier.under_way, copier.merging) = (Some(under_way), None);
         self.have_all_answered(sim);
@@ -245,7 +221,7 @@ impl Node {
 
     pub fn on_found(&mut self, sim: &mut Sim, from: NodeId, id: u64, found: Found) {
         let Some(copy) = &mut self.running().copier.under_way else { return };
-        if let Phase::Asking(_, answers) = &mut copy.phase
+        if let Phase::Asking { found: answers, .. } = &mut copy.phase
             && copy.waiting.remove(&id)
         {
             answers.insert(from, Ok(found));
@@ -255,68 +231,32 @@ impl Node {
 
     fn have_all_answered(&mut self, sim: &mut Sim) {
         let Some(copy) = self.running().copier.under_way.take_if(|copy| copy.waiting.is_empty()) else { return };
-        let UnderWay { slice, phase: Phase::Asking(purpose, found), .. } = copy else { return };
-        let (own, ground, range) = (self.id(), self.ground(sim, slice), sim.shape.schema.bits.range(slice.1));
-        let (reconciled, purged) = (self.running().exchange.reconciled(slice), self.running().exchange.purged(slice));
-        let next = match purpose {
-            Purpose::Fill => {
-                let source = found.into_iter().find_map(|(node, found)| Some((node, found.ok()?)));
-                let source = source.map(|(node, found)| Sources::to_fill(&ground.replicas, purged, node, found));
-                source.map(|source| source.map(|source| Some(Copying::fill(own, ground, range, source))))
+        let UnderWay { slice, phase: Phase::Asking { task, until, found }, .. } = copy else { return };
+
+        let lowest_watermark = lowest_purge_watermark(self.running().exchange.purged(slice), &found);
+        let copying = task.start(found.into_iter().collect());
+        if matches!(copying, Ok(Some(_))) {
+            match task.until().is_none() {
+                true => sim.count("merges within moves"),
+                false => sim.audit_merge_start(&task, until, lowest_watermark),
             }
-            Purpose::Rebuild => {
-                let sources = Sources::to_rebuild(&ground.replicas, Demand::Quorum, reconciled, found);
-                let is_clear = sources.is_ok() && self.clear(sim, slice);
-                let begin = |sources| is_clear.then(|| Copying::rebuild(own, ground, range, sources));
-                Some(sources.map(begin))
-            }
-            Purpose::Merge(task, until) => {
-                let lowest_watermark = lowest_purge_watermark(purged, &found);
-                let copying = task.start(found.into_iter().collect());
-                if matches!(copying, Ok(Some(_))) {
-                    match task.until().is_none() {
-                        true => sim.count("merges within moves"),
-                        false => sim.audit_merge_start(&task, until, lowest_watermark),
-                    }
-                }
-                self.running().copier.merging = Some(*task);
-                Some(copying)
-            }
-            Purpose::Finish(copying) => {
-                let now = Sources::to_rebuild(&ground.replicas, Demand::Quorum, reconciled, found);
-                let rebuilt = now.and_then(|sources| copying.rebuilt(&ground, &sources));
-                Some(rebuilt.map(|(told, purged)| {
-                    self.on_rebuilt(sim, slice, told, purged);
-                    None
-                }))
-            }
-        };
-        match next {
-            Some(Ok(Some(copying))) => self.go_on_copying(sim, slice, copying),
-            Some(Err(obstacle)) => {
+        }
+
+        self.running().copier.merging = Some(*task);
+        match copying {
+            Ok(Some(copying)) => self.go_on_copying(sim, slice, copying),
+            Ok(None) => self.running().exchange.unpin(slice),
+            Err(obstacle) => {
                 self.running().exchange.unpin(slice);
                 sim.note(|| format!("n{} cannot copy {slice:?}: {obstacle}", self.at));
             }
-            Some(Ok(None)) | None => self.running().exchange.unpin(slice),
         }
-    }
-
-    /// Takes what is left of a slice out of all files.
-    fn clear(&mut self, sim: &mut Sim, slice: Slice) -> bool {
-        let wall_us = self.wall_us(sim);
-        let process = self.running();
-        let (vnodes, quarantined) = (BTreeSet::from([slice.1]), &process.copier.quarantined);
-        let cleared = process.store.clear_withdrawn(slice.0, &vnodes, quarantined, wall_us, &Unpaced);
-        if let Err(error) = &cleared {
-            sim.note(|| format!("n{} cannot clear {slice:?}: {error}", self.at));
-        }
-        matches!(cleared, Ok(Cleared::Whole))
     }
 
     fn go_on_copying(&mut self, sim: &mut Sim, slice: Slice, mut copying: Copying) {
         copying.observe_reconciled(self.running().exchange.reconciled(slice));
-        let Step::Read(nodes, command) = copying.next() else { return self.on_copied(sim, slice, copying) };
-        let round = copying.page_round(&nodes, self.state.level());
+        let Step::Read(nodes, command) = copying.next() else { return self.on_copied(sim) };
+        let round = copying.page_round(&nodes);
         self.go_on_reading(sim, slice, copying, round, Arc::new(command));
     }
 
@@ -366,10 +306,8 @@ impl Node {
         for node in nodes {
             if *node == self.id() {
                 round.take(*node, PageAnswer::Page(self.running().store.read(command, Access::Disk).ok()?)).ok()?;
-                if self.running().copier.merging.is_some() {
-                    self.running().store.sync().ok()?;
-                    sim.synced(self.at);
-                }
+                self.running().store.sync().ok()?;
+                sim.synced(self.at);
             } else {
                 let (id, suspensions) = (self.question(), self.state.suspensions().suspension_count(command.table));
                 let ask = Message::AskPage { id, command: command.clone(), suspensions, known: known.to_vec() };
@@ -430,16 +368,14 @@ impl Node {
         let kind = RecordKind::Nameless { composer: self.id(), known_through: copying.known_through() };
         let made_at = Stamp(self.wall_us(sim));
         let mut waiting = BTreeSet::new();
-        if let Some((node, _)) = lacking.last().filter(|_| self.running().copier.merging.is_some()) {
+        if let Some((node, _)) = lacking.last() {
             sim.aim_rollback(place_of(*node));
         }
         for (node, mutation) in lacking.iter().flat_map(|(node, all)| all.iter().map(move |one| (*node, one))) {
             let id = self.question();
             let record = CheckedRecord::encode(kind, slice.0, made_at, mutation);
             waiting.insert(id);
-            if self.running().copier.merging.is_some() {
-                sim.count("rows copied by merges");
-            }
+            sim.count("rows copied by merges");
             if node == self.id() {
                 self.log_copied(sim, record, Ticket::Copied(id));
             } else {
@@ -481,48 +417,13 @@ impl Node {
         }
     }
 
-    fn on_copied(&mut self, sim: &mut Sim, slice: Slice, copying: Copying) {
-        let (ground, now) = (self.ground(sim, slice), Stamp(self.wall_us(sim)));
+    fn on_copied(&mut self, sim: &mut Sim) {
+        let now = Stamp(self.wall_us(sim));
         let Process { copier, exchange, .. } = self.running();
-        if let Some(task) = copier.merging.take() {
-            sim.note(|| format!("has merged {task:?}"));
-            sim.after(0, Event::Audit(Audit::Copied(Box::new(task.clone()))));
-            return copier.merges.finish(task, exchange, now);
-        }
-        if self.running().exchange.is_whole(slice) {
-            let filled = copying.filled(&ground).map_err(|obstacle| obstacle.to_string());
-            let store = &self.running().store;
-            let adopted = filled.and_then(|told| store.adopt(slice, told.set()).map_err(|error| error.to_string()));
-            self.running().exchange.unpin(slice);
-            sim.count("slices compared");
-            // Names are taken over behind a sync of the log.
-            sim.synced(self.at);
-            sim.note(|| format!("n{} has filled {slice:?}: {adopted:?}", self.at));
-            if adopted.is_ok() {
-                sim.oracle.adopted.insert((self.id(), slice), self.running().store.received_of(slice));
-                self.on_filled(sim);
-            }
-            return;
-        }
-        // All of them as they were, and whoever was none of them may be none now.
-        let others = ground.replicas.nodes.iter().map(|replica| replica.node).filter(|node| *node != self.id());
-        self.ask_what_they_have(sim, slice, others.collect(), Purpose::Finish(Box::new(copying)));
-    }
-
-    fn on_rebuilt(&mut self, sim: &mut Sim, slice: Slice, told: trefoil_storage::received::told::Told, purged: Stamp) {
-        let now = Instant(sim.now_us);
-        let process = self.running();
-        match process.store.ownership().rebuilt(slice, &told, purged) {
-            Ok(()) => {
-                process.exchange.rebuilt(slice, told.clone(), purged, now);
-                process.watermarks.include_purged(slice, purged);
-                sim.count("slices rebuilt by rows at level 1");
-                sim.note(|| format!("n{} has rebuilt {slice:?} with {told:?}, purged {purged:?}", self.at));
-                sim.synced(self.at);
-                sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
-            }
-            Err(error) => sim.note(|| format!("n{} cannot say that {slice:?} is rebuilt: {error}", self.at)),
-        }
+        let task = copier.merging.take().expect("only merges copy pages");
+        sim.note(|| format!("has merged {task:?}"));
+        sim.after(0, Event::Audit(Audit::Copied(Box::new(task.clone()))));
+        copier.merges.finish(task, exchange, now);
     }
 
     fn give_up_copying(&mut self, sim: &mut Sim, reason: &str) {

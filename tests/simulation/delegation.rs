@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil_cluster::requests::Relayed;
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 
 use super::event::{Return, Work};
@@ -21,16 +20,15 @@ pub struct Crossings {
 }
 
 impl Node {
-    /// Checks a request that was sent to `peer`. At level 2 an attempt starts with one copy; at level 1 nothing is relayed.
+    /// Checks a request that was sent to `peer`. An attempt starts with one copy.
     pub fn on_sent(&mut self, sim: &mut Sim, peer: usize, id: u64, work: &Work) {
         let is_remote = sim.shape.regions[peer] != sim.shape.regions[self.at];
-        let is_delegating = self.state.level() >= Level::TWO;
         let record = match work {
-            Work::Relay { .. } if !is_remote || !is_delegating => {
-                return sim.fail(format!("n{} asks n{peer} to relay within a region or at level 1", self.at));
+            Work::Relay { .. } if !is_remote => {
+                return sim.fail(format!("n{} asks n{peer} to relay within a region", self.at));
             }
             // Only a hint whose region has lost its replicas may leave it.
-            Work::Hint(_) if is_remote && is_delegating && !sim.operator.has_changed_copies => {
+            Work::Hint(_) if is_remote && !sim.operator.has_changed_copies => {
                 return sim.fail(format!("n{} sends a hint to n{peer} in another region", self.at));
             }
             Work::Relay { record, .. } | Work::Write(record) if is_remote => record,
@@ -39,9 +37,6 @@ impl Node {
         // Read repairs have no mutation ID.
         if !matches!(CheckedRecord::trusted(record.clone()).unwrap().kind(), RecordKind::Named(_)) {
             return;
-        }
-        if !is_delegating {
-            return sim.count("writes sent to another region at level 1");
         }
         let crossings = &mut self.running().lane.crossings.sent_us;
         match crossings.get(&id) {

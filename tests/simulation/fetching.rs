@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil_cluster::repair::{FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Instant, NodeId};
 use trefoil_storage::received::ReceivedSets;
 
@@ -29,7 +28,7 @@ pub struct Fetching {
     sent: BTreeMap<u64, (FetchTask, u64)>,
     /// The one fill, and whether it has started.
     fill: Option<(FetchTask, bool)>,
-    /// Its state at level 3. Below that, `copying.rs` runs it.
+    /// Its state while it runs.
     pub filling: Option<Filling>,
     /// Answers with records or pages from the other region.
     imports: u64,
@@ -98,10 +97,7 @@ impl Node {
         {
             *is_started = true;
             let (slice, node) = (*slice, *node);
-            match self.state.level() >= Level::THREE {
-                true => self.start_fill(sim, slice, node),
-                false => self.fill_by_comparing(sim, slice, node),
-            }
+            self.start_fill(sim, slice, node);
         }
         fetches
     }

@@ -1,4 +1,4 @@
-//! The shell around [`Fill`], which repairs a vnode from cluster level 3 on if no log has its missing mutations. Checks
+//! The shell around [`Fill`], which repairs a vnode if no log has its missing mutations. Checks
 //! each result against the mutation IDs that it adopts.
 
 use std::collections::BTreeSet;
@@ -86,7 +86,7 @@ impl Node {
                         let (id, deadline_us) = (self.question(), filling.until_us);
                         let ticket = Ticket::Filled(id);
                         filling.awaited.insert(id);
-                        sim.count("rows copied by fills at level 3");
+                        sim.count("rows copied by fills");
                         self.submit(sim, Job { record, durability: Durability::Commit, deadline_us, ticket });
                     }
                 }
@@ -106,7 +106,7 @@ impl Node {
         let (after, purged) = (self.running().store.received_of(slice), self.running().exchange.purged(slice));
         let adopted = after.difference(before);
         self.running().exchange.unpin(slice);
-        sim.count("slices filled at level 3");
+        sim.count("slices filled");
         sim.synced(self.at);
         sim.note(|| format!("n{} has filled {slice:?} with {adopted:?}", self.at));
         sim.oracle.adopted.insert((self.id(), slice), after);

@@ -33,7 +33,7 @@ pub enum Ticket {
     Request(u64),
     /// Data that this node copies.
     Copied(u64),
-    /// Data that a fill of level 3 copies.
+    /// Data that a fill copies.
     Filled(u64),
     /// Data that an audit heals.
     Healed(u64),

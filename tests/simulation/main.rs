@@ -15,8 +15,7 @@
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
 //! quarter, tables take backdated writes (`backdated.rs`), and in some of these their lateness changes (`altering.rs`).
-//! One seed in seven runs at the last release's cluster level, and the others at the newest. The few seeds above 700
-//! million run at the older levels, at which the data of earlier releases opens.
+//! One seed in seven runs at the last release's cluster level, and the others at the newest.
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
 //! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
@@ -34,7 +33,7 @@
 //! - The exception is a backdated write, which may outlive a deletion that could have been purged before it. Once a read
 //!   has seen it hidden, it stays hidden, and replicas agree on it before purging resumes.
 //! - No read returns data that was never sent, was reported as not applied, or has expired.
-//! - At level 2 a write first crosses to the other region as one copy, and a delegate relays only true acknowledgements.
+//! - A write first crosses to the other region as one copy, and a delegate relays only true acknowledgements.
 //! - No HLC timestamp or mutation ID is issued twice.
 //! - A reported received set shrinks only if its replica lost data, and is backed by the log after a power loss.
 //! - A mutation below a reconciled watermark is on all replicas or on none, and never arrives later.
@@ -65,7 +64,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Report;
 use scheduler::Tally;
-use shape::{ARCHIVING_FROM, DRAINING_FROM, MOVING_FROM, OLDER_FROM, SERIAL_FROM, SHARING_FROM};
+use shape::{ARCHIVING_FROM, DRAINING_FROM, MOVING_FROM, SERIAL_FROM, SHARING_FROM};
 
 mod altering;
 mod audit;
@@ -145,8 +144,8 @@ const REACHED: &[&str] = &[
     "columns added",
     "hints delivered",
     "records fetched",
-    "slices filled at level 3",
-    "rows copied by fills at level 3",
+    "slices filled",
+    "rows copied by fills",
     "importers awaited",
     "pages known by digest",
     "reads of replicas that catch up",
@@ -179,14 +178,7 @@ const REACHED: &[&str] = &[
     "purge rules confirmed",
 ];
 
-/// Seeds at older levels in the ordinary suite.
-const OLDER_SEEDS: u64 = 20;
-
-/// What only these meet.
-const REACHED_AT_OLDER_LEVELS: &[&str] =
-    &["writes sent to another region at level 1", "slices compared", "slices rebuilt by rows at level 1"];
-
-/// What the seeds of each other kind must have met, however few they are.
+/// What the seeds of each kind must have met, however few they are.
 const REACHED_AT_NEWEST_LEVEL: &[&str] = &["seeds at the newest level", "SSTables of the newest format"];
 
 /// Seeds with a changing ring in the ordinary suite.
@@ -293,12 +285,6 @@ fn seeds() {
 }
 
 #[test]
-fn older_levels() {
-    let Range { start, end } = soak::seeds(OLDER_SEEDS);
-    run(OLDER_FROM + start..OLDER_FROM + end, REACHED_AT_OLDER_LEVELS.iter());
-}
-
-#[test]
 fn changing_ring() {
     let Range { start, end } = soak::seeds(MOVING_SEEDS);
     let rare = REACHED_BY_MANY_MOVES.iter().filter(|_| end - start >= 5 * MOVING_SEEDS);
@@ -398,8 +384,7 @@ fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
     let reached = reached.into_inner().unwrap();
     println!("{reached:?}");
     assert_eq!(failures.into_inner(), 0, "seeds have failed");
-    let newest = REACHED_AT_NEWEST_LEVEL.iter().filter(|_| !shape::is_older(seeds.start));
-    let missing: Vec<_> = expected.chain(newest).filter(|what| !reached.contains_key(*what)).collect();
+    let missing: Vec<_> = expected.chain(REACHED_AT_NEWEST_LEVEL).filter(|what| !reached.contains_key(*what)).collect();
     assert!(missing.is_empty(), "what the seeds are to reach and did not: {missing:?}");
 }
 

@@ -279,8 +279,8 @@ PLANTS = [
         "        let is_everywhere = self")]),
     (206, "reads of a bounded table are not checked for a suspension, nor are fetched mutations", [(
         "src/cluster/requests/write/backdated.rs",
-        "state.level() >= Level::THREE &&",
-        "state.level() >= Level::THREE && !crate::planted(206) &&")]),
+        "|| !table.id.is_internal()",
+        "|| (!crate::planted(206) && !table.id.is_internal())")]),
     (45, "a merge gives nothing to the other replicas", [(
         "src/cluster/repair/mod.rs",
         "self.purpose != Purpose::Fill || *node",
@@ -322,10 +322,6 @@ PLANTS = [
         "                let node = write.replicas.nodes[replica].node;\n"
         "                self.count_reply(write, node, Ok(()));\n            },\n"
         "            (Reply::Acknowledged, _) =>")]),
-    (63, "writes are delegated at level 1", [(
-        "src/cluster/requests/write/delegation.rs",
-        "self.state.level() < Level::TWO",
-        "(self.state.level() < Level::TWO && !crate::planted(63))")]),
     (64, "a delegate is replaced at once", [(
         "src/cluster/requests/write/delegation.rs",
         "                write.delegations.regions[region].delegate = Some(delegate);\n                return;",
@@ -731,8 +727,6 @@ SHARING_PLANTS = range(240, 250)
 INDEX_PLANTS = range(280, 290)
 # The faults in the drained watermark.
 DRAIN_PLANTS = range(250, 260)
-# The faults that show only at cluster level 1.
-LEVEL_1_PLANTS = [63]
 # The search for a rare fault starts at a seed that finds it. If the histories change, it goes on from there.
 FIRST_SEED = {11: 36, 12: 37, 22: 262, 25: 151, 48: 211, 54: 75, 62: 30, 65: 122, 66: 47, 120: 42, 135: 42, 136: 51,
               137: 48, 200: 207, 202: 207, 240: 48}
@@ -789,7 +783,6 @@ def run(programs, number, what):
     soak = "\n".join(["seeds=300", f"first={FIRST_SEED.get(number, 1)}", *given])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring"),
-              (LEVEL_1_PLANTS, "older_levels"),
               (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores"),
               (SHARING_PLANTS, "from_one_zone"), (INDEX_PLANTS, "search::builds::"), (DRAIN_PLANTS, "to_drained_times")]
     tests = next((name for numbers, name in suites if number in numbers), "seeds")

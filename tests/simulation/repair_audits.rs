@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trefoil_cluster::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
 use trefoil_cluster::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
-use trefoil_meta::metadata::{Entry, Level};
+use trefoil_meta::metadata::Entry;
 use trefoil_model::{Durability, Instant, KeyspaceId, Stamp, Vnode};
 use trefoil_storage::received::Slice;
 
@@ -51,7 +51,7 @@ enum Work {
 
 impl Node {
     pub fn schedule_audit(&mut self, sim: &mut Sim) {
-        if self.state.level() >= Level::TWO && sim.now_us < sim.shape.turmoil_us + SETTLED_US {
+        if sim.now_us < sim.shape.turmoil_us + SETTLED_US {
             let at_us = sim.now_us + sim.delay(0, PAUSE_MAX_US);
             self.timer(
                 sim,

@@ -12,12 +12,9 @@ use super::cluster::SETTLING_US;
 use super::copies::{Copies, holders};
 use super::random::Random;
 use super::schema::{Schema, VNODE_BITS};
-use super::{levels, serial};
+use super::serial;
 
 pub const REGIONS: [&str; 2] = ["ada", "bea"];
-
-/// The seeds from here to [`MOVING_FROM`] run at the levels below that of the last release.
-pub const OLDER_FROM: u64 = 700_000_000;
 
 /// In the seeds above this number, the ring changes.
 pub const MOVING_FROM: u64 = 1_000_000_000;
@@ -205,12 +202,6 @@ impl Shape {
         }
     }
 
-    /// The tables of a keyspace that this run writes to.
-    pub fn tables_of(&self, state: &ClusterState, keyspace: KeyspaceId) -> Vec<TableId> {
-        let tables = state.stored_tables().filter(|table| table.keyspace == keyspace).map(|table| table.id);
-        tables.filter(|id| self.is_serial || !id.is_internal()).collect()
-    }
-
     pub fn nodes(&self) -> usize {
         self.regions.len()
     }
@@ -239,19 +230,6 @@ impl Shape {
     /// Whether nothing goes wrong while the ring changes, so that no request at QUORUM may fail.
     pub fn is_faultless(&self) -> bool {
         self.is_moving && self.calm_us.is_none() && !self.is_backdating
-    }
-}
-
-pub fn is_older(seed: u64) -> bool {
-    (OLDER_FROM..=MOVING_FROM).contains(&seed)
-}
-
-/// Half of the older seeds run at level 1, whose protocols differ most.
-pub fn level_of(seed: u64) -> Level {
-    match is_older(seed) {
-        false => levels::of_seed(seed),
-        true if seed.is_multiple_of(2) => Level::ONE,
-        true => Level(2 + (seed / 2) as u32 % (levels::RELEASED.0 - 2)),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The shell around [`trefoil_cluster::repair::stream`], which fills learners, heirs and replicas that have lost data from cluster
-//! level 2 on. Checks each copy against the mutation IDs that it adopts.
+//! The shell around [`trefoil_cluster::repair::stream`], which fills learners, heirs and replicas that have lost
+//! data. Checks each copy against the mutation IDs that it adopts.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

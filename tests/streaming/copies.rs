@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use trefoil_cluster::repair::Demand;
 use trefoil_cluster::repair::stream::Limits;
+use trefoil_cluster::repair::stream::reencode;
 use trefoil_meta::metadata::{Entry, Level, TopologyChange};
 use trefoil_model::{CellKind, CreateKeyspace, NodeId, Stamp, Vnode};
 use trefoil_storage::compaction::Unpaced;
@@ -12,7 +13,7 @@ use trefoil_storage::compaction::Unpaced;
 use crate::data::{KEYSPACE, Kind, ROWS};
 use crate::kept::{golden, kept};
 use crate::soak;
-use crate::world::{GIVE, OPEN, PAGE, PIECE, SPARE, SUM, VNODES, World, all_vnodes, some_vnodes};
+use crate::world::{GIVE, PAGE, PIECE, SPARE, SUM, VNODES, World, all_vnodes, some_vnodes};
 
 /// Wide and narrow partitions, every kind of deletion, any vnodes, any batches and pieces.
 #[test]
@@ -209,10 +210,10 @@ fn the_heir_of_a_single_copy_starts_empty_once_the_loss_is_accepted() {
     assert!(world.node(SPARE).store.withdrawn().keys().all(|(keyspace, _)| *keyspace == KEYSPACE));
 }
 
-/// One call and the largest answer of each kind.
+/// One call of each kind but pages, and the largest status.
 #[test]
 fn messages_have_their_golden_bytes() {
-    let mut world = World::at(Level::TWO, 1);
+    let mut world = World::at(Level::RELEASED, 1);
     for (kind, key, nodes) in [(Kind::Put, 1, &[1, 2][..]), (Kind::DeleteRow, 1, &[1][..]), (Kind::Static, 2, &[2][..])]
     {
         let mutation = world.mutation(kind, key, key);
@@ -220,16 +221,23 @@ fn messages_have_their_golden_bytes() {
     }
     world.lose(3, &all_vnodes());
     assert_eq!(world.attempt(3), [].into());
+
     for (kind, name) in (0..).zip(["status", "page", "give", "open", "piece", "close"]) {
         let calls = || world.calls.iter().filter(|call| call.kind == kind);
-        golden(&format!("v2/stream-request-{name}"), calls().map(|call| &call.request).min().unwrap());
-        if kind <= PAGE || kind == OPEN || kind == PIECE {
-            let largest = calls().map(|call| (call.answer.len(), &call.answer)).max().unwrap();
-            // Compression is not canonical. The fuzz suite reads the kept piece.
-            let check = if kind == PIECE { kept } else { golden };
-            check(&format!("v2/stream-answer-{name}"), largest.1);
+        if kind != PAGE {
+            golden(&format!("v2/stream-request-{name}"), calls().map(|call| &call.request).min().unwrap());
+        }
+        if name == "status" {
+            golden("v2/stream-answer-status", calls().map(|call| (call.answer.len(), &call.answer)).max().unwrap().1);
         }
     }
-    let digest = world.calls.iter().filter(|call| call.kind == PAGE).map(|call| &call.answer).min();
-    golden("v2/stream-answer-digest", digest.unwrap());
+}
+
+/// These messages come from a comparison of whole vnodes, and from SSTables of an older format.
+#[test]
+fn golden_pages_and_offers_are_encoded_as_they_were_read() {
+    for name in ["request-page", "answer-page", "answer-digest", "answer-open"] {
+        let message = kept(&format!("v2/stream-{name}"), &[]);
+        assert!(reencode(&message).contains(&message.to_vec()), "{name}");
+    }
 }

@@ -261,7 +261,8 @@ fn a_chunk_ends_within_a_long_run_of_deleted_rows() {
 #[test]
 fn fill_messages_have_their_golden_bytes() {
     let mut world = World::at(Level::TWO, 1);
-    world.commit(&Entry::LevelRaised(Level::THREE));
+    // The golden messages have the epoch that follows this entry.
+    world.commit(&Entry::LevelRaised(Level::RELEASED));
     for row in 0..40 {
         let mutation = world.mutation(Kind::Put, 1, row);
         world.write(&mutation, ALL, true);

@@ -1,4 +1,4 @@
-//! From level 5, a rebuild lets the sources compare the sums of stretches before any page.
+//! A rebuild lets the sources compare the sums of stretches before any page.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,6 @@ fn far_round_trips(mut world: World, rows: u16) -> u32 {
 #[test]
 fn ten_times_the_data_takes_no_more_round_trips_to_a_far_source() {
     assert_eq!([40, 400].map(|rows| far_round_trips(World::new(1), rows)), [2, 2], "its status, and the sums");
-    assert!(far_round_trips(World::at(Level::FOUR, 1), 400) > 10, "page by page");
 }
 
 #[test]
@@ -134,7 +133,8 @@ fn a_source_that_fails_at_any_sum_loses_no_write() {
 #[test]
 fn messages_have_their_golden_bytes() {
     let mut world = World::at(Level::TWO, 1);
-    for level in [Level::THREE, Level::FOUR, Level::FIVE] {
+    // The golden messages have the epoch that follows three entries.
+    for level in [Level::THREE, Level::FOUR, Level::RELEASED] {
         world.commit(&Entry::LevelRaised(level));
     }
     for row in 0..20 {

@@ -121,8 +121,10 @@ PLANTS = [
     fault(6, "an undo merges old and live rows by their timestamps alone",
           ("src/backup/restore/overlap/compare.rs", "if !is_shared", "@ || PLANTED")),
     fault(8, "open batches do not hold back purging, and lose their late parts",
-          ("src/cluster/repair/batch_hold.rs", "if state.level() < Level::FOUR", "@ || PLANTED"),
-          ("src/cluster/requests/batch/mod.rs", "if self.state.level() >= Level::FOUR", "@ && !PLANTED")),
+          ("src/cluster/repair/batch_hold.rs", "if ring.data_nodes().all(|node| is_alive(node.id))", "@ || PLANTED"),
+          ("src/cluster/requests/batch/mod.rs", "part = part.replayed(logged_at);",
+           "let trusted = Stamp(self.host.catch_up().stamp_us(self.host.trusted_wall_us())); "
+           "if PLANTED && part.is_too_late(&table, logged_at, trusted) { continue; } if !PLANTED { @ }")),
     fault(9, "backups and rewinds use damaged objects",
           ("src/s3/repository/damage.rs", "async fn write(self, key: &str, body: Bytes) -> Result<()> {",
            "@ if PLANTED { return Ok(()); }"),

@@ -25,7 +25,6 @@ impl Admin {
             CallKind::Flush => self.storage.answer_flush(body).await,
             CallKind::Snapshot => self.storage.answer_snapshots(body).await,
             CallKind::Compaction => self.storage.answer_compaction(body).await,
-            CallKind::Digests => self.jobs.verifier.answer_digests(body).await,
             CallKind::Audit => self.jobs.auditor.answer(body).await,
             CallKind::Events => self.jobs.events.answer(body),
             CallKind::Hints => self.storage.answer_hints(body).await,

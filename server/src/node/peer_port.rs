@@ -170,19 +170,15 @@ impl PeerEvents for LanePort {
             certificate::check_request(from, &body)?;
         }
 
-        let is_own =
-            matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)
-                || matches!(
-                    kind,
-                    K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream | K::Events
-                )
-                || matches!(kind, K::Observe | K::TopologyProgress | K::Top);
+        let is_own = matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Replication)
+            || matches!(kind, K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream | K::Events)
+            || matches!(kind, K::Observe | K::TopologyProgress | K::Top);
         let own = if is_own { self.port.admin.get() } else { None };
 
         match own {
             // These calls move to the replication thread, because a lane's blocking threads have the priority of
             // requests.
-            Some(admin) if matches!(kind, K::Stream | K::Audit | K::Digests) => {
+            Some(admin) if matches!(kind, K::Stream | K::Audit) => {
                 let admin = admin.clone();
                 let answered = run_on(&self.port.replicating, async move { admin.answer(kind, body).await }).await;
                 answered.ok_or_else(|| Status::unavailable("the task was aborted"))?

@@ -1,7 +1,6 @@
 //! Decides whether and how the messages of a link are compressed.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use trefoil_meta::metadata::Level;
 
 use crate::metrics::zones::Destination;
 
@@ -45,7 +44,7 @@ pub(super) enum Method {
     Plain,
     /// The message is compressed on its own, with lz4.
     Block,
-    /// The writer of a framed link compresses the message, with zstd.
+    /// The writer of the link compresses the message, with zstd.
     Stream,
 }
 
@@ -53,7 +52,7 @@ pub(super) enum Method {
 /// zstd stream.
 #[derive(Default)]
 pub(super) struct Choice {
-    /// Whether the link is framed, and its peer reads packed frames.
+    /// Whether the peer reads packed frames.
     pub(super) is_stream_accepted: bool,
     wants_stream: bool,
     wants_blocks: bool,
@@ -63,15 +62,15 @@ pub(super) struct Choice {
 
 impl Choice {
     /// Decides again whether to compress. It is called with every heartbeat.
-    pub(super) fn review(&mut self, setting: LinkCompression, to: Option<Destination>, level: Level, is_busy: bool) {
+    pub(super) fn review(&mut self, setting: LinkCompression, to: Option<Destination>, is_busy: bool) {
         let is_wanted = match to {
             Some(Destination::OtherRegion) => setting != LinkCompression::Off,
             Some(Destination::OtherZone) if setting == LinkCompression::Auto => !is_busy,
             Some(Destination::OtherZone) => setting == LinkCompression::Always,
             Some(Destination::SameZone) | None => false,
         };
-        self.wants_stream = is_wanted && level >= Level::FOUR;
-        self.wants_blocks = is_wanted && level >= Level::TWO && to == Some(Destination::OtherRegion);
+        self.wants_stream = is_wanted;
+        self.wants_blocks = is_wanted && to == Some(Destination::OtherRegion);
 
         self.idle_pings = self.idle_pings.saturating_add(1);
         if !self.wants_stream || self.idle_pings > IDLE_PINGS_MAX {
@@ -99,31 +98,29 @@ mod tests {
     use super::Destination::{OtherRegion, OtherZone, SameZone};
     use super::LinkCompression::{Always, Auto, Off, Regions};
     use super::Method::{Block, Plain, Stream};
-    use super::{Choice, IDLE_PINGS_MAX, Level};
+    use super::{Choice, IDLE_PINGS_MAX};
 
     #[test]
-    fn an_open_link_follows_the_setting_the_level_and_the_load() {
+    fn an_open_link_follows_the_setting_and_the_load() {
         let mut choice = Choice { is_stream_accepted: true, ..Choice::default() };
-        for (setting, level, is_busy, expected) in [
-            (Always, 1, false, [Plain, Plain, Plain]),
-            (Always, 3, false, [Plain, Plain, Block]),
-            (Always, 4, true, [Plain, Stream, Stream]),
-            (Auto, 4, false, [Plain, Stream, Stream]),
-            (Auto, 4, true, [Plain, Plain, Stream]),
-            (Regions, 4, false, [Plain, Plain, Stream]),
-            (Off, 4, false, [Plain, Plain, Plain]),
+        for (setting, is_busy, expected) in [
+            (Always, true, [Plain, Stream, Stream]),
+            (Auto, false, [Plain, Stream, Stream]),
+            (Auto, true, [Plain, Plain, Stream]),
+            (Regions, false, [Plain, Plain, Stream]),
+            (Off, false, [Plain, Plain, Plain]),
         ] {
             let methods = [SameZone, OtherZone, OtherRegion].map(|to| {
-                choice.review(setting, Some(to), Level(level), is_busy);
+                choice.review(setting, Some(to), is_busy);
                 choice.method(true)
             });
-            assert_eq!(methods, expected, "{setting:?} at level {level}, busy: {is_busy}");
+            assert_eq!(methods, expected, "{setting:?}, busy: {is_busy}");
         }
     }
 
     #[test]
     fn a_stream_needs_a_peer_that_accepts_it_and_recent_requests() {
-        let review = |choice: &mut Choice| choice.review(Auto, Some(OtherRegion), Level::FOUR, false);
+        let review = |choice: &mut Choice| choice.review(Auto, Some(OtherRegion), false);
         let mut choice = Choice::default();
         review(&mut choice);
         assert_eq!(choice.method(true), Block);

@@ -11,10 +11,10 @@ use trefoil_model::NodeId;
 /// Marks a status that tells the caller to stop.
 const EXPELLED: &str = "trefoil-expelled";
 
-/// Accompanies [`EXPELLED`]: "1" if the node can never return, else "0". Releases up to 0.1.1 do not send it.
+/// Accompanies [`EXPELLED`]: "1" if the node can never return, else "0".
 const FINAL: &str = "trefoil-expelled-final";
 
-/// Ends the explanation of a refusal that is final. Releases up to 0.1.1 send and compare this text.
+/// Ends the explanation of a refusal that is final.
 pub(crate) const CANNOT_RETURN: &str =
     "it cannot return; to reuse the host, empty the data directory and run `trefoild serve --join`";
 
@@ -38,10 +38,7 @@ impl Expulsion {
 
     fn of_status(status: &Status) -> Option<Expulsion> {
         status.metadata().get(EXPELLED)?;
-        let is_final = match status.metadata().get(FINAL) {
-            Some(value) => value.as_bytes() == b"1",
-            None => status.message().ends_with(CANNOT_RETURN),
-        };
+        let is_final = status.metadata().get(FINAL).is_some_and(|value| value.as_bytes() == b"1");
         Some(Expulsion { reason: status.message().to_owned(), is_final })
     }
 }
@@ -98,16 +95,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_metadata_says_whether_an_expulsion_is_final_or_else_the_text_of_a_release() {
+    fn the_metadata_says_whether_an_expulsion_is_final() {
         let is_final = |status: &Status| Expulsion::of_status(status).map(|expulsion| expulsion.is_final);
-        let removed = "node 3 has been removed from the cluster, and it cannot return; to reuse the host, empty the \
-                       data directory and run `trefoild serve --join`";
-        for (reason, by_text) in [(removed, true), ("node 3 has missed a forced recovery of the cluster", false)] {
-            let mut status = Expulsion { reason: reason.to_owned(), is_final: !by_text }.to_status();
-            assert_eq!(is_final(&status), Some(!by_text));
-            status.metadata_mut().remove(FINAL);
-            assert_eq!(is_final(&status), Some(by_text));
+        for expected in [true, false] {
+            let status = Expulsion { reason: CANNOT_RETURN.to_owned(), is_final: expected }.to_status();
+            assert_eq!(is_final(&status), Some(expected));
         }
-        assert_eq!(is_final(&Status::failed_precondition(removed)), None);
+        assert_eq!(is_final(&Status::failed_precondition(CANNOT_RETURN)), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A link as plain frames on its socket, without HTTP/2 (level 3).
+//! A link as plain frames on its socket, without HTTP/2.
 //!
 //! The task that handles a link's messages also reads them. A second task writes everything that is queued whenever it
 //! runs, so requests that are ready together share a system call, and a single request is not delayed. TCP provides the
@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::task::{JoinSet, yield_now};
 use trefoil_convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::convert::batch;
 use trefoil_proto::v1::PeerMessage;
 
 use super::compression::Method;
@@ -56,7 +57,7 @@ pub(super) struct FrameReader {
     /// Bytes that were read or unpacked since the last yield.
     turn_bytes: usize,
     /// Set by every read, even of a part of a message.
-    pub(super) has_read: bool,
+    has_read: bool,
     writer: JoinSet<()>,
 }
 
@@ -89,9 +90,7 @@ impl FrameReader {
             self.fill(PREAMBLE.len()).await?;
         }
         if !self.buffer.starts_with(PREAMBLE) {
-            return Err("the peer does not speak the protocol of cluster level 3; check its build and its [tls] \
-                        settings"
-                .to_owned());
+            return Err("the peer does not speak the link protocol; check its build and its [tls] settings".to_owned());
         }
         self.buffer.advance(PREAMBLE.len());
 
@@ -104,16 +103,21 @@ impl FrameReader {
         }
     }
 
-    /// The next message; `None` once the other side has finished. Cancelling this loses nothing.
+    /// The next message, decompressed; `None` once the other side has finished. Cancelling this loses nothing.
     pub(super) async fn message(&mut self) -> Result<Option<PeerMessage>, String> {
         loop {
             match self.next_frame()? {
-                Some(Frame::Message(bytes)) => return parse(bytes).map(Some),
+                Some(Frame::Message(bytes)) => return parse(bytes).and_then(batch::decompress).map(Some),
                 Some(Frame::End) => return Ok(None),
                 Some(Frame::Incomplete(wanted)) => self.fill(wanted).await?,
                 None => self.yield_if_due().await,
             }
         }
+    }
+
+    /// Whether any bytes have arrived since the last call.
+    pub(super) fn take_progress(&mut self) -> bool {
+        std::mem::take(&mut self.has_read)
     }
 
     /// Discards input while the writer finishes, until the other side closes the connection. Closing it with unread

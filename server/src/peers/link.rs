@@ -15,18 +15,19 @@ use tokio::time::timeout;
 use trefoil_cluster::coordinator::FailureReason;
 use trefoil_cluster::liveness::LinkId;
 use trefoil_cluster::liveness::probation::{Fault, LinkWatch, LossWatch};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::NodeId;
 use trefoil_model::pacing::backoff;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 
+use super::frames::{self, FrameReader};
 use super::heartbeat::{Heartbeats, in_step, padding};
 use super::parts::Reassembly;
 use super::queue::{Outbox, Outgoing, Refused, is_last};
-use super::wire::{Dialled, Incoming};
 use super::{Peers, epoch_from_proto, level, serve};
 use crate::clock;
+use crate::net::dial;
 use crate::net::segments::SegmentCounter;
 
 /// The timeout for the other side's hello, from the moment of connecting.
@@ -50,9 +51,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A link that is not standing disconnects after this many heartbeats without an operation: a minute.
 const IDLE_PINGS_MAX: u32 = 120;
-
-/// A peer of an older build does not report on its links. It has redialled them after this many heartbeats.
-const REDIAL_PINGS: u32 = 6;
 
 /// The link from one lane to one peer.
 pub struct Link {
@@ -79,7 +77,6 @@ struct Open {
     idle_pings: u32,
     /// The peer's incarnation, from its handshake.
     incarnation: u64,
-    pings_heard: u32,
     /// Whether the peer has opened all its standing links to this node.
     is_mutual: bool,
 }
@@ -92,8 +89,9 @@ struct Receiving {
     incarnation: u64,
     outbox: Arc<Outbox>,
     heartbeats: Arc<Heartbeats>,
-    replies: Incoming,
-    segments: Option<SegmentCounter>,
+    replies: FrameReader,
+    /// Valid for as long as `replies` exists.
+    segments: SegmentCounter,
 }
 
 /// The lane's handlers for the events of a link.
@@ -159,8 +157,7 @@ impl Link {
     fn follow_peer(&self, peers: &Peers, ping: &v1::Ping) {
         let mut open = self.open.lock();
         let Some(open) = open.as_mut() else { return };
-        open.pings_heard = open.pings_heard.saturating_add(1);
-        open.is_mutual = ping.linked.unwrap_or(open.pings_heard > REDIAL_PINGS);
+        open.is_mutual = ping.linked == Some(true);
         peers.set_draining(self.node, open.incarnation, ping.draining);
         if ping.closing {
             open.outbox.end();
@@ -261,8 +258,7 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
         match connected {
             Ok(receiving) => {
                 pause = BACKOFF.0;
-                let framed = matches!(receiving.replies, Incoming::Frames(_));
-                tracing::info!(peer = link.node.0, framed, "peer connection established");
+                tracing::info!(peer = link.node.0, "peer connection established");
                 let Receiving { id, incarnation, .. } = receiving;
                 let Err(reason) = receive(&link, &peers, events.as_ref(), receiving).await else {
                     peers.disconnected(link.node, id, "no node of its region hears it".to_owned());
@@ -293,10 +289,10 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
     let address = peers.addresses().of(link.node).map_or_else(|| link.address.clone(), |newest| newest.peer_address);
-    // Every build that supports this level accepts frames, even before it has learned of the level.
-    let is_framed = Level::announced(events.hello().level) >= Level::THREE;
-    let dialled = Dialled::open(peers.transport(), &address, link.node, is_framed).await?;
-    let segments = dialled.segment_counter();
+    let uri = dial::endpoint(&address)?.uri().clone();
+    let connected = dial::connect(peers.transport(), uri, Some(link.node)).await;
+    let (stream, segments) = connected.map_err(|error| with_causes(&*error))?;
+    let (mut replies, writer) = frames::split(stream);
 
     link.locate(peers, events);
     let queued = link.open.lock().as_ref().map(|queued| queued.outbox.clone());
@@ -305,12 +301,18 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     let hello = v1::PeerMessage {
         hello: Some(hello),
         accepts_reply_parts: true,
-        accepts_packed_frames: is_framed,
+        accepts_packed_frames: true,
         ..v1::PeerMessage::default()
     };
 
-    let greeted = timeout(HANDSHAKE_TIMEOUT, dialled.start(Outgoing::new(hello, outbox.clone()))).await;
-    let (mut replies, first) = greeted.map_err(|_| "the handshake timed out".to_owned())??;
+    let mut outgoing = Outgoing::new(hello, outbox.clone());
+    replies.spawn_writer(async move { writer.send(&mut outgoing).await });
+    let first =
+        timeout(HANDSHAKE_TIMEOUT, replies.first()).await.map_err(|_| "the handshake timed out".to_owned())??;
+    if !first.refusal.is_empty() {
+        return Err(first.refusal);
+    }
+
     let hello = first.hello.ok_or("the peer's first message is not a handshake")?;
     serve::check_hello(&hello, &events.hello())?;
     if hello.node_id != link.node.0 {
@@ -319,7 +321,7 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
 
     peers.addresses().learn_from(link.node, hello.address);
     peers.health.probation().greeted(link.node, hello.incarnation, clock::now());
-    if is_framed && first.accepts_packed_frames {
+    if first.accepts_packed_frames {
         outbox.allow_packed_frames();
     }
 
@@ -359,11 +361,22 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     })
 }
 
+/// The text of an error, followed by its causes.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}
+
 /// Sends a large heartbeat on a new link, and returns whether it is echoed in time.
 async fn carries_large_messages(
     outbox: &Outbox,
     heartbeats: &Heartbeats,
-    replies: &mut Incoming,
+    replies: &mut FrameReader,
 ) -> Result<bool, String> {
     outbox.ping(v1::Ping { padding: padding(), ..heartbeats.beat(None) });
     let echoed = async {
@@ -408,7 +421,7 @@ async fn receive(
                     return Ok(());
                 }
                 link.locate(peers, events);
-                if let Some(counts) = segments.and_then(SegmentCounter::read)
+                if let Some(counts) = segments.read()
                     && let Some(fault) = losses.look(counts)
                 {
                     blame(fault);

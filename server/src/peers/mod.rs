@@ -31,7 +31,6 @@ pub(crate) mod trace;
 mod transfer;
 mod turns;
 mod wan;
-mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

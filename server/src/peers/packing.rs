@@ -1,4 +1,4 @@
-//! Packed frames (level 4): the frames of one write to a link, as the next blocks of that direction's zstd stream.
+//! Packed frames: the frames of one write to a link, as the next blocks of that direction's zstd stream.
 //!
 //! Plain frames may come between them and do not enter the stream, so the writer decides anew for every write.
 

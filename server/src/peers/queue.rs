@@ -1,12 +1,10 @@
 //! The send queues of streams between nodes. Whenever a stream can take more, the queued items go into one message.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
@@ -62,8 +60,6 @@ struct State {
     large_replies: VecDeque<Parts>,
     /// The memory budget of the replies, and their charge against it.
     memory: Option<(Arc<Budget>, Charge)>,
-    /// Whether the peer accepts replies in parts.
-    allows_parts: bool,
     meter: Meter,
     compression: Choice,
     /// Whether the last message was a part.
@@ -129,12 +125,7 @@ impl Outbox {
         self.state.lock().open += operations;
     }
 
-    /// Records that the peer accepts replies that exceed one message, in parts.
-    pub(super) fn allow_reply_parts(&self) {
-        self.state.lock().allows_parts = true;
-    }
-
-    /// Records that the link is framed, and that the peer reads packed frames.
+    /// Records that the peer reads packed frames.
     pub(super) fn allow_packed_frames(&self) {
         self.state.lock().compression.is_stream_accepted = true;
     }
@@ -145,7 +136,7 @@ impl Outbox {
         let is_busy = lane_load::is_busy();
 
         let mut state = self.state.lock();
-        state.compression.review(setting, meter.destination, metadata.level(), is_busy);
+        state.compression.review(setting, meter.destination, is_busy);
         state.meter = meter;
     }
 
@@ -243,10 +234,9 @@ impl State {
             return self.replies.push(size, reply);
         }
 
-        let size_max = if self.allows_parts { PAYLOAD_BYTES_MAX } else { ITEM_BYTES_MAX };
         let waiting: usize = self.large_replies.iter().map(Parts::bytes_left).sum();
-        let (kind, message) = if size > size_max {
-            (PeerFailureKind::TooLarge, format!("the reply is {size} bytes; the limit is {size_max}"))
+        let (kind, message) = if size > PAYLOAD_BYTES_MAX {
+            (PeerFailureKind::TooLarge, format!("the reply is {size} bytes; the limit is {PAYLOAD_BYTES_MAX}"))
         } else if waiting >= LARGE_REPLIES_BYTES_MAX {
             (PeerFailureKind::Overloaded, format!("{waiting} bytes of large replies are waiting to be sent"))
         } else {
@@ -369,40 +359,14 @@ impl Outgoing {
         state.waker = Some(context.waker().clone());
         Poll::Pending
     }
-
-    /// Polls and counts a message of a gRPC stream. The writer of a framed link counts its bytes itself.
-    fn poll_counted(&mut self, context: &Context<'_>) -> Poll<Option<PeerMessage>> {
-        let polled = self.poll_message(context);
-        if let Poll::Ready(Some(message)) = &polled {
-            self.meter.count(message.encoded_len());
-        }
-        polled
-    }
 }
 
-/// The request stream of the side that opened the link.
-impl Stream for Outgoing {
-    type Item = PeerMessage;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<PeerMessage>> {
-        self.poll_counted(context)
-    }
-}
-
-/// The reply stream of the answering side, which drains an outbox and never fails.
+/// The reply stream of the answering side, which closes its outbox when it is dropped.
 pub struct OutgoingReplies(Outgoing);
 
 impl OutgoingReplies {
-    pub(super) fn messages(&mut self) -> &mut Outgoing {
+    pub(crate) fn messages(&mut self) -> &mut Outgoing {
         &mut self.0
-    }
-}
-
-impl Stream for OutgoingReplies {
-    type Item = Result<PeerMessage, tonic::Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_counted(context).map(|message| message.map(Ok))
     }
 }
 

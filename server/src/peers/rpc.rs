@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use trefoil_meta::metadata::Level;
 use trefoil_model::NodeId;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
@@ -27,10 +27,6 @@ const UNTARGETED_LIFETIME: Duration = Duration::from_secs(3);
 /// The node that a channel is meant for, its address, and whether the channel is the one for streaming. That has a
 /// connection of its own, so that other calls never queue behind blocks.
 type Destination = (Option<NodeId>, String, bool);
-
-pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
-    stub.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
 
 /// Makes unary calls to nodes by address, over one channel each.
 #[derive(Default)]
@@ -144,16 +140,14 @@ async fn send(
     timeout: Duration,
 ) -> Result<v1::CallResponse, Status> {
     if transfer::is_needed(&request) {
-        match transfer::call(channel.clone(), address, &request, timeout).await {
-            // The node runs an earlier release and has done nothing, so fall back to a plain call.
-            Err(status) if status.code() == Code::Unimplemented => {}
-            answer => return answer,
-        }
+        return transfer::call(channel, address, &request, timeout).await;
     }
 
+    let mut stub =
+        Stub::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let mut request = tonic::Request::new(request);
     request.set_timeout(timeout);
-    match tokio::time::timeout(timeout, stub(Stub::new(channel)).call(request)).await {
+    match tokio::time::timeout(timeout, stub.call(request)).await {
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded(format!("{address} did not answer within {timeout:?}"))),
     }

@@ -1,14 +1,13 @@
 //! Serves the links and calls that other nodes open to this one.
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use trefoil_meta::metadata::{ClusterState, Epoch, Level};
 use trefoil_model::{Instant, NodeId};
 use trefoil_proto::v1;
@@ -16,18 +15,18 @@ use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
 use super::compression::LinkCompression;
+use super::frames::{self, FrameReader};
 use super::heartbeat::{Heartbeats, in_step, padding};
 use super::queue::{Outbox, OutgoingReplies, ReplyQueue};
 use super::turns::Turns;
 use super::wan::count_call;
-use super::wire::Incoming;
-use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, frames, level, link, target};
+use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, level, link, target};
 use crate::clock;
 use crate::net::connections::Io;
 use crate::net::remote::Remote;
 use crate::runtime::eager;
 
-/// How long a stopping node waits for a peer to end its link. Older builds never do.
+/// How long a stopping node waits for a peer to end its link.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long the open links of a node that a plan has retired are served, so that it can finish its clients' requests.
@@ -115,7 +114,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn is_member(&self, node: NodeId) -> bool;
 }
 
-/// The gRPC service `Peer`.
+/// Serves the links of peers, and the gRPC service `Peer`.
 pub struct PeerService<E> {
     events: Arc<E>,
     stop: watch::Receiver<bool>,
@@ -158,7 +157,11 @@ impl<E: PeerEvents> PeerService<E> {
                     writer.send(outgoing.messages()).await;
                     drop(counted);
                 });
-                serve(self.events.clone(), theirs, Incoming::Frames(reader), replies, self.stop.clone()).await;
+
+                // Replies that are ready at once are written by this task, after all the messages that have arrived.
+                let serving = serve_operations(self.events.clone(), theirs, &mut reader, replies, self.stop.clone());
+                eager::gathering(serving).await;
+                reader.linger().await;
             }
             Err(status) => {
                 let refusal = v1::PeerMessage { refusal: status.message().to_owned(), ..v1::PeerMessage::default() };
@@ -195,33 +198,12 @@ impl<E: PeerEvents> PeerService<E> {
 
         let hello = v1::PeerMessage { hello: Some(ours), accepts_packed_frames: true, ..v1::PeerMessage::default() };
         let (replies, outgoing) = ReplyQueue::open(hello);
-        if first.accepts_reply_parts {
-            replies.0.allow_reply_parts();
-        }
         Ok((theirs, replies, outgoing))
     }
 }
 
-type MessageStream = Pin<Box<dyn Stream<Item = Result<v1::PeerMessage, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl<E: PeerEvents> Peer for PeerService<E> {
-    type LinkStream = MessageStream;
-
-    async fn link(&self, request: Request<Streaming<v1::PeerMessage>>) -> Result<Response<MessageStream>, Status> {
-        let remote = Remote::of(&request);
-        let mut messages = request.into_inner();
-        let first = messages.message().await?.unwrap_or_default();
-        let (theirs, replies, outgoing) = self.accept(&remote, first)?;
-
-        let messages = Incoming::Grpc(Box::new(messages));
-        tokio::spawn(serve(self.events.clone(), theirs, messages, replies, self.stop.clone()));
-        let counted = self.links.subscribe();
-        Ok(Response::new(Box::pin(outgoing.inspect(move |_| {
-            let _held_by_the_stream = &counted;
-        }))))
-    }
-
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
         Remote::of(&request).check_claim(request.get_ref().node_id)?;
         let request = request.into_inner();
@@ -264,25 +246,12 @@ impl<E: PeerEvents> Peer for PeerService<E> {
     }
 }
 
-/// Serves a link until its last reply is sent.
-async fn serve<E: PeerEvents>(
-    events: Arc<E>,
-    theirs: v1::Hello,
-    mut messages: Incoming,
-    replies: ReplyQueue,
-    stop: watch::Receiver<bool>,
-) {
-    // Replies that are ready at once are written by this task, after all the messages that have arrived.
-    eager::gathering(serve_operations(events, theirs, &mut messages, replies, stop)).await;
-    messages.finish().await;
-}
-
 /// Serves one peer's operations until its stream ends. A stopping node asks the peer to end the stream, because
 /// operations that are in flight when this side ends it have an unknown outcome.
 async fn serve_operations<E: PeerEvents>(
     events: Arc<E>,
     theirs: v1::Hello,
-    messages: &mut Incoming,
+    messages: &mut FrameReader,
     replies: ReplyQueue,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -396,7 +365,7 @@ fn check_not_expelled(events: &impl PeerEvents, theirs: &v1::Hello) -> Result<()
 }
 
 /// Reads a peer's next message. A peer that does not read its replies is not read from either.
-async fn next_message(messages: &mut Incoming, outbox: &Outbox) -> Result<Option<v1::PeerMessage>, String> {
+async fn next_message(messages: &mut FrameReader, outbox: &Outbox) -> Result<Option<v1::PeerMessage>, String> {
     outbox.room().await;
     messages.message().await
 }

@@ -5,9 +5,8 @@ use std::fmt::Display;
 
 use trefoil_cluster::repair::{Failure, Waiting};
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::{KeyspaceId, Stamp};
+use trefoil_model::KeyspaceId;
 use trefoil_storage::received::Slice;
-use trefoil_storage::received::told::Told;
 use trefoil_storage::store::{Adoption, Store};
 
 use super::Replication;
@@ -78,17 +77,6 @@ impl Replication {
             drop(exchange);
             self.store.ownership().withdraw(lost)?;
         }
-        self.refresh_withheld();
-        Ok(())
-    }
-
-    /// Records that a keyspace vnode again has all the mutations that its sources had reported. Blocks the calling
-    /// thread.
-    pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil_model::Result<()> {
-        let _followed = self.followed.lock();
-        self.store.ownership().rebuilt(slice, &told, purged)?;
-        self.known.lock().include_purged(slice, purged);
-        self.exchange.lock().rebuilt(slice, told, purged, clock::now());
         self.refresh_withheld();
         Ok(())
     }

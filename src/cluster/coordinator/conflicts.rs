@@ -23,8 +23,6 @@ pub(crate) struct ConflictGuard {
     pub(crate) has_all_ids: bool,
     /// If `has_all_ids` is true, every replica has received all writes with a timestamp below this.
     pub(crate) settled_below: Option<Timestamp>,
-    /// Whether an audit reports a tie that persists. If not, only a merge ends a tie whose mutation ID is lost.
-    pub(crate) is_audited: bool,
 }
 
 /// The ties that [`ConflictGuard::correct`] leaves in the pages.
@@ -113,7 +111,7 @@ impl ConflictGuard {
                     correct_row(&tie, &mut decoded[odd.page][odd.fragment]);
                 }
                 corrected |= mask(&tie.odd);
-            } else if self.has_all_ids || self.is_audited {
+            } else {
                 unresolved.doubtful.push(((tie.cell, tie.winner), mask(&tie.odd)));
             }
         }

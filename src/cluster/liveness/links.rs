@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::Zone;
 use trefoil_model::NodeId;
 
@@ -32,7 +32,7 @@ impl Tie {
     }
 }
 
-/// The tie of `own` to each other member. At level 1 all are partners, because older builds do not report on others.
+/// The tie of `own` to each other member.
 pub fn ties(state: &ClusterState, own: NodeId) -> BTreeMap<NodeId, Tie> {
     let ring = state.ring();
     let voters = state.voters();
@@ -45,7 +45,7 @@ pub fn ties(state: &ClusterState, own: NodeId) -> BTreeMap<NodeId, Tie> {
     let mut ties = BTreeMap::new();
     let mut zones = BTreeMap::<&Zone, Vec<NodeId>>::new();
     for node in ring.members().filter(|node| node.id != own) {
-        let tie = if state.level() < Level::TWO || partners.contains(&node.id) {
+        let tie = if partners.contains(&node.id) {
             Tie::Partner
         } else if Some(&node.zone.region) == region || (voters.contains(&own) && voters.contains(&node.id)) {
             Tie::Watched
@@ -67,14 +67,14 @@ pub fn ties(state: &ClusterState, own: NodeId) -> BTreeMap<NodeId, Tie> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use trefoil_meta::metadata::{Birth, Member, birth_at};
+    use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
     use trefoil_model::VnodeBits;
 
     use super::*;
 
     const LANES: usize = 8;
 
-    fn three_regions(per_zone: usize, level: Level) -> ClusterState {
+    fn three_regions(per_zone: usize) -> ClusterState {
         let member = |at: usize| Member {
             zone: Zone { region: format!("r{}", at % 3), name: format!("z{}", at / 3 % 3) },
             peer_address: format!("n{at}:1"),
@@ -82,7 +82,7 @@ mod tests {
         };
         let members = (0..9 * per_zone).map(member).collect();
         let birth = Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
-        birth_at(&birth, level).unwrap()
+        birth_at(&birth, Level::NEWEST).unwrap()
     }
 
     fn links(ties: &BTreeMap<NodeId, Tie>) -> usize {
@@ -91,19 +91,18 @@ mod tests {
 
     #[test]
     fn a_node_among_288_keeps_links_to_its_partners_and_its_region() {
-        let state = three_regions(32, Level::TWO);
+        let state = three_regions(32);
         for node in state.ring().nodes() {
             let ties = ties(&state, node.id);
             assert_eq!(ties.values().filter(|tie| **tie == Tie::Partner).count(), 8);
             let of_voters = if state.voters().contains(&node.id) { 4 } else { 0 };
             assert!((8 * LANES + 93..=8 * LANES + 93 + of_voters).contains(&links(&ties)), "{}", links(&ties));
         }
-        assert_eq!(links(&ties(&three_regions(32, Level::ONE), NodeId(1))), 287 * LANES);
     }
 
     #[test]
     fn every_zone_has_a_linked_node_also_for_a_spare() {
-        let mut state = three_regions(3, Level::TWO);
+        let mut state = three_regions(3);
         let zone = Zone { region: "new".into(), name: "a".into() };
         state.add_node(zone, "spare:1".into(), "spare:2".into());
         for own in state.ring().nodes() {

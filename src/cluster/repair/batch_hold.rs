@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Instant, KeyspaceId, NodeId};
 
 /// After an outage, purging is held for as long as it lasted, so that batches can be replayed, but for at most this
@@ -42,8 +42,7 @@ impl BatchHold {
     /// The name of a keyspace that holds back purging, and a node that one of its local quorums lacks.
     pub fn missing_quorum(state: &ClusterState, is_alive: impl Fn(NodeId) -> bool) -> Option<(&str, NodeId)> {
         let ring = state.ring();
-        // Below level 4, late parts are dropped by the clock.
-        if state.level() < Level::FOUR || ring.data_nodes().all(|node| is_alive(node.id)) {
+        if ring.data_nodes().all(|node| is_alive(node.id)) {
             return None;
         }
 

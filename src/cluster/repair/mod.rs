@@ -13,17 +13,16 @@
 //! ```text
 //!   fill      missing mutations are in no log. Source: one replica that has their IDs.
 //!             Merge its pages with ours ─► log the data that is missing here
-//!             (below cluster level 3, and for restores; otherwise only differences are sent: see stream/fill.rs)
+//!             (for restores; otherwise only differences are sent: see stream/fill.rs)
 //!   rebuild   this node lost data. Sources: at least a quorum of the others, or fewer if an operator accepts the loss.
-//!             Merge their pages ─► log all of it here, and send each source the data that it lacks
-//!             (at cluster level 1; from level 2 on, rebuilds copy SSTable blocks: see stream/mod.rs)
+//!             Send each source the data that it lacks ─► copy the SSTable blocks of one (stream/mod.rs)
 //!   merge     after backdated writes (merges.rs). Sources: all other replicas.
 //!             Merge their pages with ours ─► send each replica the data that it lacks; no mutation IDs are adopted
 //!   finally   adopt the mutation IDs that the sources reported before their data was read
 //! ```
 //!
-//! [`Copying`] returns the next step, and the caller executes it and passes in the result. No progress is saved: after
-//! an error or a restart of any participant, the repair starts over.
+//! [`Copying`] runs the fills and merges that work by pages. It returns the next step, and the caller executes it and
+//! passes in the result. No progress is saved: after an error or a restart of any participant, the repair starts over.
 //!
 //! **Invariants** of a copy:
 //!
@@ -62,7 +61,6 @@
 //! counts only under the placement version that it was reached under, and a proof holds as of the job's start.
 //! `job/mod.rs` has the details.
 
-use trefoil_meta::metadata::Level;
 use trefoil_meta::ring::Replicas;
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{
@@ -137,9 +135,6 @@ pub enum Obstacle {
     /// The vnode's replicas, tables or sources changed during the copy.
     #[error("the vnode's replicas or tables changed during the repair")]
     Changed,
-    /// A source has purged tombstones beyond the copy's watermark, so the copied data could bring back deleted rows.
-    #[error("tombstones have been purged that some source replica may not have received")]
-    Purged,
     /// This replica returned a page that is not a valid answer to the request.
     #[error("{0} returned an invalid page")]
     Page(NodeId),
@@ -157,7 +152,7 @@ pub struct Ground {
 /// The next action for the caller of a copy.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Read this page from each of these nodes, the first of which may be this node. The data in a page must be durable
+    /// Read this page from each of these nodes, the first of which is this node. The data in a page must be durable
     /// on its node.
     Read(Vec<NodeId>, ReadCommand),
     /// Log these mutations on each of these nodes, without mutation IDs and with the watermark
@@ -187,8 +182,6 @@ pub struct Copying {
 enum Purpose {
     /// This replica lacks some mutations.
     Fill,
-    /// This replica has none of the data.
-    Rebuild,
     /// Any replica may lack data.
     Merge,
 }
@@ -197,11 +190,6 @@ impl Copying {
     /// Starts a fill, which gets missing mutations from one source. `range` holds the tokens of the vnode.
     pub fn fill(own: NodeId, ground: Ground, range: TokenRange, source: Sources) -> Copying {
         Copying::new(own, ground, range, source, Purpose::Fill)
-    }
-
-    /// Starts the rebuild of a keyspace vnode of which this node has no data.
-    pub fn rebuild(own: NodeId, ground: Ground, range: TokenRange, sources: Sources) -> Copying {
-        Copying::new(own, ground, range, sources, Purpose::Rebuild)
     }
 
     /// Whether this node's own pages only show what it lacks, and none of their data is sent to others.
@@ -235,13 +223,12 @@ impl Copying {
     /// The next read, or the end of the copy. Call it at the beginning and after each [`Step::Write`].
     pub fn next(&self) -> Step {
         let Some(table) = self.tables.last() else { return Step::Copied };
-        let own = (self.purpose != Purpose::Rebuild).then_some(self.own);
-        Step::Read(own.into_iter().chain(self.sources.nodes.iter().copied()).collect(), self.command(*table))
+        Step::Read([self.own].into_iter().chain(self.sources.nodes.iter().copied()).collect(), self.command(*table))
     }
 
-    /// Starts collecting the pages of a [`Step::Read`] from its `nodes`. `level` is the cluster level.
-    pub fn page_round(&self, nodes: &[NodeId], level: Level) -> PageRound {
-        PageRound::new(self.own, &self.ground.replicas, nodes, level >= Level::TWO)
+    /// Starts collecting the pages of a [`Step::Read`] from its `nodes`.
+    pub fn page_round(&self, nodes: &[NodeId]) -> PageRound {
+        PageRound::new(self.own, &self.ground.replicas, nodes)
     }
 
     fn command(&self, table: TableId) -> ReadCommand {
@@ -254,9 +241,7 @@ impl Copying {
     pub fn read(&mut self, pages: Vec<Page>) -> Result<Step, Obstacle> {
         let Some(table) = self.tables.last() else { return Ok(Step::Copied) };
 
-        let nothing = Page { entries: bytes::Bytes::new(), end: PageEnd::Complete };
-        let own = (self.purpose == Purpose::Rebuild).then_some(nothing);
-        let pages: Vec<(usize, Page)> = own.into_iter().chain(pages).enumerate().collect();
+        let pages: Vec<(usize, Page)> = pages.into_iter().enumerate().collect();
         let node = |at: usize| at.checked_sub(1).map_or(self.own, |source| self.sources.nodes[source]);
 
         let command = self.command(*table);
@@ -289,18 +274,6 @@ impl Copying {
     /// Ends a fill, and returns the mutation IDs to adopt. `ground` must reflect the current metadata.
     pub fn filled(self, ground: &Ground) -> Result<Told, Obstacle> {
         if *ground == self.ground { Ok(self.sources.told) } else { Err(Obstacle::Changed) }
-    }
-
-    /// Ends a rebuild. Returns the mutation IDs to adopt, and the sources' highest purge watermark. `ground` and
-    /// `sources` must be current.
-    pub fn rebuilt(self, ground: &Ground, sources: &Sources) -> Result<(Told, Stamp), Obstacle> {
-        if *ground != self.ground || sources.nodes != self.sources.nodes {
-            return Err(Obstacle::Changed);
-        }
-        if sources.purged > self.sources.known_through {
-            return Err(Obstacle::Purged);
-        }
-        Ok((self.sources.told, sources.purged))
     }
 }
 

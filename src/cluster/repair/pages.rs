@@ -34,7 +34,6 @@ impl PageAnswer {
 pub struct PageRound {
     /// The replicas, in the order of the step.
     sources: Vec<Source>,
-    uses_digests: bool,
 }
 
 #[derive(Debug)]
@@ -46,11 +45,11 @@ struct Source {
 }
 
 impl PageRound {
-    pub(super) fn new(own: NodeId, replicas: &Replicas, nodes: &[NodeId], uses_digests: bool) -> PageRound {
+    pub(super) fn new(own: NodeId, replicas: &Replicas, nodes: &[NodeId]) -> PageRound {
         let region =
             |node: NodeId| replicas.nodes.iter().find(|replica| replica.node == node).map(|found| found.region);
         let source = |&node: &NodeId| Source { node, is_remote: region(node) != region(own), page: None, digest: None };
-        PageRound { sources: nodes.iter().map(source).collect(), uses_digests }
+        PageRound { sources: nodes.iter().map(source).collect() }
     }
 
     /// The replicas to ask next, concurrently, and the digests to send them. `None` once all have answered.
@@ -62,11 +61,11 @@ impl PageRound {
         let near = open(false);
         let mut remote = open(true);
 
-        if !self.uses_digests || remote.is_empty() {
-            return Some(([near, remote].concat(), Vec::new())).filter(|(nodes, _)| !nodes.is_empty());
-        }
         if !near.is_empty() {
             return Some((near, Vec::new()));
+        }
+        if remote.is_empty() {
+            return None;
         }
 
         if !self.sources.iter().any(|source| source.is_remote && source.page.is_some()) {

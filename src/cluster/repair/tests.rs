@@ -61,23 +61,19 @@ fn given(step: Step) -> BTreeMap<u32, Vec<u8>> {
 }
 
 #[test]
-fn a_slice_is_rebuilt_from_a_quorum_of_the_others_that_is_made_equal_on_the_way() {
-    let ground = ground(2);
+fn a_quorum_of_sources_gives_all_their_mutation_ids_and_their_highest_watermarks() {
     let sources = |a: Found, b: Found| {
-        Sources::to_rebuild(&ground.replicas, Demand::Quorum, Stamp(30), [(NodeId(2), Ok(a)), (NodeId(3), Ok(b))])
+        let found = [(NodeId(2), Ok(a)), (NodeId(3), Ok(b))];
+        Sources::to_rebuild(&ground(1).replicas, Demand::Quorum, Stamp(30), found).unwrap()
     };
-    let from = sources(found(1, 40, 20), found(2, 35, 25)).unwrap();
-    let mut copying = Copying::rebuild(OWN, ground.clone(), TokenRange::ALL, from);
-    assert_eq!(copying.known_through(), Stamp(40), "what one has found holds for all");
-    for _ in 0..2 {
-        let Step::Read(nodes, _) = copying.next() else { panic!("nothing is read") };
-        assert_eq!(nodes, [NodeId(2), NodeId(3)]);
-        let step = copying.read(vec![page(&[1, 2]), page(&[2, 3])]).unwrap();
-        assert_eq!(given(step), BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![3]), (3, vec![1])]));
-    }
-    assert_eq!(copying.next(), Step::Copied);
-    let (told, purged) = copying.rebuilt(&ground, &sources(found(9, 40, 20), found(9, 35, 26)).unwrap()).unwrap();
-    assert_eq!((told.set().count(), purged), (2, Stamp(26)), "the names of before, and what is purged by now");
+
+    let both = sources(found(1, 40, 20), found(2, 35, 25));
+    assert_eq!(both.nodes, [NodeId(2), NodeId(3)]);
+    assert_eq!((both.told.set().count(), both.known_through, both.purged), (2, Stamp(40), Stamp(25)));
+
+    // A source that was rebuilt itself has purged more than it knows to be reconciled.
+    let rebuilt = sources(found(1, 0, 50), found(1, 0, 50));
+    assert!(rebuilt.purged == Stamp(50) && rebuilt.known_through >= rebuilt.purged);
 }
 
 #[test]
@@ -151,21 +147,9 @@ fn b055_copies_of_other_regions_do_not_stand_in_for_those_nearby() {
 
 #[test]
 fn what_changed_meanwhile_spoils_it() {
-    let rebuild = |after: Ground, purged: i64| {
-        let from = |purged| {
-            let all = [2, 3].map(|node| (NodeId(node), Ok(found(1, 40, purged))));
-            Sources::to_rebuild(&ground(1).replicas, Demand::Quorum, Stamp(0), all).unwrap()
-        };
-        Copying::rebuild(OWN, ground(1), TokenRange::ALL, from(0)).rebuilt(&after, &from(purged)).map(drop)
-    };
-    assert_eq!(rebuild(ground(1), 40), Ok(()));
-    assert_eq!(rebuild(ground(1), 41), Err(Obstacle::Purged));
-    // Whoever was rebuilt itself has purged more than it has found to be reconciled: that is no obstacle for ever.
-    let rebuilt = [2, 3].map(|node| (NodeId(node), Ok(found(1, 0, 50))));
-    let sources = Sources::to_rebuild(&ground(1).replicas, Demand::Quorum, Stamp(0), rebuilt).unwrap();
-    let copying = Copying::rebuild(OWN, ground(1), TokenRange::ALL, sources.clone());
-    assert_eq!(copying.rebuilt(&ground(1), &sources).map(|(_, purged)| purged), Ok(Stamp(50)));
-    assert_eq!(rebuild(ground(2), 40), Err(Obstacle::Changed));
+    let source = Sources::to_fill(&ground(1).replicas, Stamp(0), NodeId(3), found(1, 40, 0)).unwrap();
+    let copying = Copying::fill(OWN, ground(1), TokenRange::ALL, source);
+    assert_eq!(copying.filled(&ground(2)).map(drop), Err(Obstacle::Changed));
 }
 
 #[test]
@@ -237,9 +221,8 @@ fn a_failing_rebuild_is_reported_with_its_latest_cause_until_it_succeeds() {
 #[test]
 fn a_page_that_repeats_a_large_static_row_has_room_for_rows() {
     let ground = ground(1);
-    let found = [2, 3].map(|node| (NodeId(node), Ok(found(1, 0, 0))));
-    let sources = Sources::to_rebuild(&ground.replicas, Demand::Quorum, Stamp(0), found).unwrap();
-    let mut copying = Copying::rebuild(OWN, ground, TokenRange::ALL, sources);
+    let source = Sources::to_fill(&ground.replicas, Stamp(0), NodeId(2), found(1, 0, 0)).unwrap();
+    let mut copying = Copying::fill(OWN, ground, TokenRange::ALL, source);
     let mut limit_after = |row: RowPosition| {
         let static_row = Some(EncodedRow::encode(&static_value(&"x".repeat(1 << 20), 1)));
         let mut entries = Vec::new();

@@ -216,13 +216,13 @@ impl<H: Host> Handoffs<'_, '_, H> {
                 Err(error) => invalid(error),
             },
             Body::BatchPart { mutation, level, observed } => match Part::check(mutation, level, observed, deadline) {
-                Ok(part) => return self.parts().write_part_here(part.after_entry(observed, true), caller),
+                Ok(part) => return self.parts().write_part_here(part.after_entry(observed), caller),
                 Err(error) => invalid(error),
             },
             Body::ReplayedPart { mutation, level, observed, logged_at } => {
                 match Part::check(mutation, level, observed, deadline) {
                     Ok(part) => {
-                        let part = part.after_entry(observed, true).replayed(logged_at);
+                        let part = part.after_entry(observed).replayed(logged_at);
                         return self.parts().write_part_here(part, caller);
                     }
                     Err(error) => invalid(error),
@@ -231,7 +231,7 @@ impl<H: Host> Handoffs<'_, '_, H> {
             Body::TimedPart { mutation, level, observed, timestamp } => {
                 match Part::check(mutation, level, observed, deadline) {
                     Ok(part) => {
-                        let part = part.after_entry(observed, true).with_clock_reading(Some(timestamp));
+                        let part = part.after_entry(observed).with_clock_reading(Some(timestamp));
                         return self.parts().write_part_here(part, caller);
                     }
                     Err(error) => invalid(error),

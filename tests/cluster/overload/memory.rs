@@ -18,7 +18,7 @@ use super::connection::{Answer, PROTOCOLS, Protocol, Request, Tenant};
 use super::heavy::{Heavy, ONE, QUORUM};
 use super::{LONG_TIMEOUT, Nodes};
 use crate::door::{read_request, value};
-use crate::peer_port::{greeting, link};
+use crate::peer_port::{Link, greeting};
 use crate::soak;
 use crate::wait::{PATIENCE, SOAK_PATIENCE, until};
 
@@ -201,10 +201,10 @@ async fn a_stalled_peer_leaves_the_node_to_others() {
     // The sum of the versions of all vnodes.
     let placement = nodes.cluster.settings().vnodes.into();
     capped(nodes, "peer", async {
-        let (sender, _unread) = link(&nodes.cluster, Some(greeting(&nodes.cluster).await)).await.unwrap();
+        let mut unread = Link::open(&nodes.cluster, greeting(&nodes.cluster).await).await;
         let operations =
             (0..512).map(|id| PeerOperation { id, timeout_ms: 60_000, placement, op: op.clone(), trace_us: 0 });
-        sender.send(PeerMessage { operations: operations.collect(), ..PeerMessage::default() }).await.unwrap();
+        unread.send(&PeerMessage { operations: operations.collect(), ..PeerMessage::default() }).await;
         nodes.until_metric(MEMORY, |bytes| bytes >= (BUDGET_MIB << 20) / 4).await;
         small_requests_are_served(nodes, "peer").await;
         assert_eq!(Heavy::Unary(scan()).send(nodes, 1, 1).await.await, [Answer::Served]);

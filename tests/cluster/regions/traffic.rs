@@ -8,14 +8,9 @@ use futures_util::{StreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil_client::Client;
-use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
-use trefoil_meta::ring::Zone;
-use trefoil_model::VnodeBits;
-use trefoil_model::codec::frame::put_frame;
 use trefoil_proto::v1::Consistency::{self, All, EachQuorum, LocalOne, LocalQuorum};
 use trefoil_proto::v1::read_request::Target;
 use trefoil_proto::v1::{ReadRequest, TableRef, TokenScan};
-use uuid::Uuid;
 
 use super::{EU, ROUND_TRIP, Regions, US};
 use crate::cluster::Cluster;
@@ -23,7 +18,6 @@ use crate::door::{Door, options, table};
 use crate::process::Settings;
 use crate::replication::metric;
 use crate::restore::text;
-use crate::restore_refusals::expect;
 use crate::soak;
 use crate::wait::{PATIENCE, until};
 
@@ -35,28 +29,21 @@ const SMALL_BYTES: usize = 16;
 const CONCURRENCY: usize = 64;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_crosses_once_from_level_2_on_and_once_after_a_cut() {
+async fn a_write_crosses_once_and_once_after_a_cut() {
     let (vnodes, writes) = (soak::parameter("vnodes"), soak::count("writes", 1_500) as i64);
     let check = |ratio: f64, expected: std::ops::Range<f64>| {
         assert!(vnodes.is_some() || expected.contains(&ratio), "{ratio:.3} records per write; expected {expected:?}");
     };
     let settings = Settings { vnodes: vnodes.unwrap_or(16), ..Settings::default() };
     let mut regions = Regions::prepare(Regions::places(), ROUND_TRIP, settings);
-    bootstrap_at_level_1(&regions.cluster);
     regions.cluster.begin().await;
     let mut meter = Meter::new(&regions).await;
 
     let burst = Burst { writes, value_bytes: ORDINARY_BYTES, level: LocalQuorum, is_compressible: false };
-    check(meter.measure("level 1", Burst { writes: 200, is_compressible: true, ..burst }).await, 2.8..4.5);
-    expect(&regions.cluster, "upgrade finish", 0, &[&format!("now at level {}", Level::NEWEST)]).await;
-    // The metadata reaches all nodes, and their links notice it with the next heartbeat.
-    regions.cluster.door(1).apply("CREATE KEYSPACE later").await.unwrap();
-    meter.measure_idle().await;
-
-    check(meter.measure("upgraded", burst).await, 0.9..1.1);
-    check(meter.measure("upgraded", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
-    check(meter.measure("upgraded", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
-    check(meter.measure("upgraded", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
+    check(meter.measure("connected", burst).await, 0.9..1.1);
+    check(meter.measure("connected", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
+    check(meter.measure("connected", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
+    check(meter.measure("connected", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
 
     let (counted, carried) = (sum(&regions.cluster, US, SENT_TO_EU).await, regions.wan.bytes("us", "eu") as f64);
     assert!((0.7..1.05).contains(&(counted / carried)), "the metric has {counted} of {carried} bytes");
@@ -79,25 +66,6 @@ pub async fn sum(cluster: &Cluster, nodes: [u32; 3], name: &str) -> f64 {
         sum += metric(cluster, node, name).await;
     }
     sum
-}
-
-/// Gives the first node the file `metadata/state` of a new cluster at level 1. The others take the state from it.
-fn bootstrap_at_level_1(cluster: &Cluster) {
-    let (settings, places) = (cluster.settings(), cluster.places());
-    let members = places.iter().map(|place| Member {
-        zone: Zone { region: place.region(settings).to_owned(), name: place.zone.clone() },
-        peer_address: place.peer.to_string(),
-        client_address: place.client.to_string(),
-    });
-    let vnode_bits = VnodeBits::new(settings.vnodes.ilog2() as u8).unwrap();
-    let birth =
-        Birth { cluster: Uuid::new_v4(), name: settings.cluster_name.clone(), vnode_bits, members: members.collect() };
-    // Version 1, node 1, and an empty log position.
-    let payload = [&[1, 1, 0, 0, 0, 0][..], &birth_at(&birth, Level::ONE).unwrap().encode()].concat();
-    let (mut file, directory) = (Vec::new(), cluster.node(1).data_directory().join("metadata"));
-    put_frame(&mut file, u64::from_le_bytes(*b"metastat"), &payload);
-    std::fs::create_dir_all(&directory).unwrap();
-    std::fs::write(directory.join("state"), file).unwrap();
 }
 
 #[derive(Debug, Clone, Copy)]

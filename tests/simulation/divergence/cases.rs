@@ -85,7 +85,7 @@ fn every_kind_of_difference_is_healed_and_crosses_the_wan_at_most_once() {
 /// Nodes of different releases must agree on the messages and on the hashes in them.
 #[test]
 fn golden_messages_of_an_audit() {
-    let mut world = World::at(Level::TWO, 1, 2, Limits::default());
+    let mut world = World::at(Level::RELEASED, 1, 2, Limits::default());
     (0..20).for_each(|row| world.plant(0..6, Kind::Put, 1, row));
     world.plant(0..1, Kind::DeleteRange, 1, 3);
     world.plant(0..1, Kind::DeletePartition, 2, 0);

@@ -24,7 +24,8 @@ const EQUAL: (u64, u64, Vec<Unproven>) = (0, 0, vec![]);
 
 /// A cluster whose audits are incremental jobs.
 fn cluster(seed: u64, regions: u16, limits: Limits) -> World {
-    let mut world = World::at(Level::TWO, seed, regions, limits);
+    // The golden messages have the epoch that follows a raised level.
+    let mut world = World::at(Level::RELEASED, seed, regions, limits);
     world.commit(&Entry::LevelRaised(Level::NEWEST));
     world.is_incremental = Some(true);
     world
@@ -192,16 +193,6 @@ fn a_replica_that_is_rolled_back_to_before_its_healing_is_compared_in_full() {
         assert_eq!(summary(&world.heal()), (1, 1, vec![]));
         assert_eq!(in_full(&world), 2 * VNODES);
     }
-}
-
-#[test]
-fn below_level_6_everything_is_compared_and_nothing_is_recorded() {
-    let mut world = World::at(Level::FIVE, 1, 1, Limits::default());
-    world.is_incremental = Some(true);
-    (0..20).for_each(|row| world.plant(0..3, Kind::Put, 1, row));
-
-    assert_eq!([(); 2].map(|()| compared(&world.heal())), [20; 2]);
-    assert!(!world.replicas[0].disk.exists(Path::new(DIRECTORY)).unwrap());
 }
 
 /// Writes of every kind, while replicas flush, compact and crash at different times. `is_lossy` leaves some out.

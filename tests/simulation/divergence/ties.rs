@@ -15,6 +15,7 @@ use super::world::{Replica, VNODES, World};
 
 /// Two regions, in which node 5 has a damaged copy of the write that is returned.
 fn with_odd_replica(level: Level, kind: Kind, change: i8) -> (World, Mutation) {
+    // The golden state has the epoch that follows a raised level.
     let mut world = World::at(Level::TWO, 1, 2, Default::default());
     world.commit(&Entry::LevelRaised(level));
     let right = kind.at(1, 1, world.wall());
@@ -49,21 +50,16 @@ fn advance(world: &mut World, phase: Phase) {
     assert_eq!(world.state.ring().phase(Vnode(0)), phase);
 }
 
-/// Audits a conflict. Below level 4 it is reported, but not recorded.
+/// Audits a conflict.
 fn assert_both_values_stay(mut world: World) {
     let (differing, healed, unproven) = summary(&world.heal());
     assert_eq!((differing, healed, world.cost.records_logged), (1, 0, 0));
-
-    if world.state.level() >= Level::FOUR {
-        assert_eq!(unproven, [Unproven::Conflict]);
-    } else {
-        assert!(unproven[0].to_string().contains("under the same timestamp"), "{unproven:?}");
-    }
+    assert_eq!(unproven, [Unproven::Conflict]);
 }
 
 #[test]
 fn a_new_holder_in_joint_keeps_its_value() {
-    for level in [Level::THREE, Level::NEWEST] {
+    for level in [Level::RELEASED, Level::NEWEST] {
         let mut world = with_odd_replica_in_joint(level);
         let (differing, healed, _) = summary(&world.heal());
         assert_eq!((differing, healed, world.cost.records_logged), (1, 0, 0), "level {level}");
@@ -72,7 +68,7 @@ fn a_new_holder_in_joint_keeps_its_value() {
 
 #[test]
 fn after_a_return_from_joint_both_values_stay() {
-    for level in [Level::THREE, Level::NEWEST] {
+    for level in [Level::RELEASED, Level::NEWEST] {
         let mut world = with_odd_replica_in_joint(level);
         advance(&mut world, Phase::Pending);
         assert_both_values_stay(world);
@@ -127,7 +123,7 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
 
 #[test]
 fn after_a_loss_of_mutation_ids_both_values_stay() {
-    for (level, is_known) in [(Level::THREE, false), (Level::NEWEST, false), (Level::NEWEST, true)] {
+    for (level, is_known) in [(Level::RELEASED, false), (Level::NEWEST, false), (Level::NEWEST, true)] {
         let (mut world, _) = with_odd_replica(level, Kind::Update, 1);
         if is_known {
             world.heal();
@@ -150,14 +146,6 @@ fn a_conflict_is_found_while_purging_is_suspended_and_other_repairs_omit_its_val
             assert_eq!(conflicts.withhold(other.clone()), Some(other));
         }
     }
-}
-
-#[test]
-fn below_level_4_a_tie_is_left_alone_without_a_record() {
-    let (mut world, _) = with_odd_replica(Level::THREE, Kind::Update, 1);
-    let (differing, _, unproven) = summary(&world.heal());
-    assert!(unproven[0].to_string().contains("under the same timestamp"), "{unproven:?}");
-    assert_eq!((differing, world.cost.records_logged, world.proposed), (1, 0, None));
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn begin_rewind(world: &mut World) {
 #[test]
 fn a_table_that_a_rewind_is_loading_is_not_verified() {
     for mode in [RepairMode::Audit, RepairMode::Reconcile] {
-        let mut world = World::new(1, Level::FIVE);
+        let mut world = World::new(1, Level::RELEASED);
         begin_rewind(&mut world);
         let job = world.start_job(spec(mode));
         assert_eq!(world.finish(job).state, RepairState::Proven);
@@ -95,7 +95,7 @@ fn part_in_eu(mode: RepairMode) -> RepairSpec {
 
 #[test]
 fn an_audit_of_one_region_does_not_verify_a_table_that_is_spreading_to_another() {
-    let mut world = World::new(1, Level::FIVE);
+    let mut world = World::new(1, Level::RELEASED);
     replicate_part(&mut world, &[("eu", 2), ("us", 2)], VNODES / 2);
     let job = world.start_job(part_in_eu(RepairMode::Audit));
     assert_eq!((world.finish(job).state, verified(&world)), (RepairState::Proven, [false; 3]));
@@ -103,7 +103,7 @@ fn an_audit_of_one_region_does_not_verify_a_table_that_is_spreading_to_another()
 
 #[test]
 fn a_job_whose_region_has_lost_all_replicas_proves_nothing() {
-    let mut world = World::new(1, Level::FIVE);
+    let mut world = World::new(1, Level::RELEASED);
     let job = world.start_job(part_in_eu(RepairMode::Reconcile));
     replicate_part(&mut world, &[("us", 2)], VNODES);
     let job = world.finish(job);
@@ -124,12 +124,25 @@ fn a_paused_incremental_audit_does_not_replace_a_later_proof() {
     assert_eq!(changes_verified(&world), [Some(newer.started_at); 3]);
 }
 
+/// Ends a job with an entry that has neither a coverage nor an extent.
+fn end_as_proven(world: &mut World, job: u64) {
+    let end = RepairChange::End {
+        job,
+        state: RepairState::Proven,
+        at: world.time(),
+        placement_sum: world.state.placement_sum(),
+        unproven: BTreeSet::new(),
+        summary: RepairSummary { tables: 3, vnodes: 3, vnodes_checked: 3, ..RepairSummary::default() },
+    };
+    world.commit(Entry::Repair(end)).unwrap();
+}
+
 #[test]
 fn the_incremental_proofs_of_level_5_are_forgotten() {
     let mut world = World::new(1, Level::FIVE);
     let job = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
-    let job = world.finish(job);
-    assert_eq!(changes_verified(&world), [Some(job.started_at); 3]);
+    end_as_proven(&mut world, job);
+    assert_eq!(changes_verified(&world), [Some(world.job(job).started_at); 3]);
 
     let open = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     world.commit(Entry::LevelRaised(Level::NEWEST)).unwrap();
@@ -141,21 +154,13 @@ fn the_incremental_proofs_of_level_5_are_forgotten() {
 fn a_plain_end_of_a_partial_night_verifies_nothing() {
     let mut world = World::new(1, Level::NEWEST);
     let job = begin_night(&mut world);
-    let end = RepairChange::End {
-        job,
-        state: RepairState::Proven,
-        at: world.time(),
-        placement_sum: world.state.placement_sum(),
-        unproven: BTreeSet::new(),
-        summary: RepairSummary { tables: 3, vnodes: 3, vnodes_checked: 3, ..RepairSummary::default() },
-    };
-    world.commit(Entry::Repair(end)).unwrap();
+    end_as_proven(&mut world, job);
     assert_eq!(verified(&world), [false; 3]);
 }
 
 #[test]
 fn a_start_in_the_future_neither_dates_a_proof_nor_silences_the_alarm() {
-    for level in [Level::FIVE, Level::NEWEST] {
+    for level in [Level::RELEASED, Level::NEWEST] {
         let mut world = World::new(1, level);
         world.commit(Entry::Repair(RepairChange::Observe { at: world.time() })).unwrap();
         let at = Stamp(world.time().0 + YEAR_US);
@@ -163,7 +168,7 @@ fn a_start_in_the_future_neither_dates_a_proof_nor_silences_the_alarm() {
         world.commit(Entry::Repair(start)).unwrap();
 
         assert_eq!(world.finish(1).state, RepairState::Proven);
-        assert_eq!((verified(&world), overdue(&world, 73)), ([level == Level::FIVE; 3], [true; 3]));
+        assert_eq!((verified(&world), overdue(&world, 73)), ([false; 3], [true; 3]));
     }
 }
 

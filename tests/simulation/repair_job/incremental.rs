@@ -13,8 +13,8 @@ use crate::soak;
 const WINDOW_S: u32 = 7_200;
 
 /// A full audit takes about three nights: a vnode takes ten minutes in each of two keyspaces.
-fn large(seed: u64, level: Level) -> World {
-    let mut world = World::new(seed, level);
+fn large(seed: u64) -> World {
+    let mut world = World::new(seed, Level::NEWEST);
     world.vnode_us = 600 * SECOND;
     set_window(&mut world, WINDOW_S).unwrap();
     world
@@ -76,7 +76,7 @@ fn a_small_cluster_needs_none() {
 
 #[test]
 fn one_that_does_not_fit_leaves_the_full_audit_its_time_and_its_next_vnodes() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     world.vnode_us = 300 * SECOND;
     world.changed_percent = 100;
     night(&mut world);
@@ -107,7 +107,7 @@ fn one_that_does_not_fit_leaves_the_full_audit_its_time_and_its_next_vnodes() {
 
 #[test]
 fn partial_nights_add_up_to_an_incremental_proof() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     night(&mut world);
 
     let second = night(&mut world);
@@ -122,7 +122,7 @@ fn partial_nights_add_up_to_an_incremental_proof() {
 
 #[test]
 fn one_that_hangs_is_abandoned_within_the_window() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     night(&mut world);
     world.bad = [Vnode(0)].into();
     world.hangs = true;
@@ -135,7 +135,7 @@ fn one_that_hangs_is_abandoned_within_the_window() {
 
 #[test]
 fn a_window_of_a_second_stops_both_audits_of_a_running_night() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     night(&mut world);
     let full = begin_night(&mut world);
     world.run(150);
@@ -167,7 +167,7 @@ fn a_cluster_that_fits_into_its_window_recovers_from_short_nights_at_once() {
 
 #[test]
 fn the_incremental_audit_does_not_keep_itself_necessary() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     world.changed_percent = 100;
     night(&mut world);
 
@@ -182,7 +182,7 @@ fn the_incremental_audit_does_not_keep_itself_necessary() {
 
 #[test]
 fn it_can_be_switched_off_and_needs_a_window() {
-    let mut world = large(1, Level::NEWEST);
+    let mut world = large(1);
     night(&mut world);
     assert_eq!([false, false].map(|on| switch(&mut world, on)), [Ok(Applied::Changed), Ok(Applied::AlreadySo)]);
     assert_eq!((world.state.repairs().allows_nightly_incremental(), night(&mut world).len()), (false, 2));
@@ -197,22 +197,8 @@ fn it_can_be_switched_off_and_needs_a_window() {
 }
 
 #[test]
-fn at_level_5_the_nightly_one_is_cancelled_at_once() {
-    let mut world = large(1, Level::FIVE);
-    assert_eq!(switch(&mut world, false), Err(Reason::Level));
-    let first = night(&mut world);
-
-    let [_, changes, full] = &night(&mut world)[..] else { panic!("{:?}", world.state.repairs().jobs()) };
-    let [finding] = &summary(changes).findings[..] else { panic!("{changes:?}") };
-    assert!(changes.state == RepairState::Cancelled && finding.reason.contains("level 6"), "{changes:?}");
-    assert_eq!(summary(full).vnodes_checked, summary(&first[1]).vnodes_checked);
-    assert_eq!(changes_verified(&world), [None; 3]);
-}
-
-#[test]
 fn one_that_is_started_by_hand_verifies_only_the_changes_of_the_tables_that_it_proves() {
     let audit = spec(RepairMode::Audit);
-    assert_eq!(start_incremental(&mut World::new(1, Level::FOUR), audit.clone()), Err(Reason::Level));
     let mut world = World::new(1, Level::NEWEST);
     assert_eq!(start_incremental(&mut world, spec(RepairMode::Reconcile)), Err(Reason::BadOption));
 
@@ -231,7 +217,7 @@ fn one_that_is_started_by_hand_verifies_only_the_changes_of_the_tables_that_it_p
 fn after_random_faults_and_changes_the_nights_prove_the_changes_again() {
     for seed in soak::seeds(8) {
         println!("seed {seed}");
-        let mut world = large(seed, Level::NEWEST);
+        let mut world = large(seed);
         world.is_lossy = true;
         for first in (10..70).step_by(10) {
             begin_night(&mut world);

@@ -33,11 +33,7 @@ fn spec(mode: RepairMode) -> RepairSpec {
 
 /// A world with differences in the first two tables, and with writes that only one replica has.
 fn damaged(seed: u64) -> World {
-    damaged_at(crate::levels::of_seed(seed), seed)
-}
-
-fn damaged_at(level: Level, seed: u64) -> World {
-    let mut world = World::new(seed, level);
+    let mut world = World::new(seed, crate::levels::of_seed(seed));
     world.damage = (0..4).map(|at| ((table_id(at % 2), Vnode(at as u32 * 5)), DAMAGE / 4)).collect();
     (0..20).for_each(|_| world.write());
     world

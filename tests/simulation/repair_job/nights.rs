@@ -1,4 +1,4 @@
-//! The nightly audit at level 3, over many nights: its window, the order of vnodes, and the alarm.
+//! The nightly audit, over many nights: its window, the order of vnodes, and the alarm.
 //!
 //! After every night, `world.rs` checks that no table counts as verified later than its oldest vnode was compared.
 
@@ -22,10 +22,15 @@ pub(super) fn set_window(world: &mut World, window_s: u32) -> Result<Applied, Re
     world.commit(Entry::Repair(change)).map_err(|refusal| refusal.reason)
 }
 
+fn no_incremental_audits() -> Entry {
+    Entry::Repair(RepairChange::NightlyIncremental { enabled: false })
+}
+
 /// A vnode takes ten minutes in each of two keyspaces, and the window has thirty. So it ends amid the second vnode,
 /// and a cycle takes eight nights.
 fn large(seed: u64) -> World {
-    let mut world = World::new(seed, Level::THREE);
+    let mut world = World::new(seed, Level::RELEASED);
+    world.commit(no_incremental_audits()).unwrap();
     world.vnode_us = 600 * SECOND;
     set_window(&mut world, 1_800).unwrap();
     world
@@ -68,7 +73,7 @@ pub(super) fn overdue(world: &World, hours: i64) -> [bool; 3] {
 
 #[test]
 fn a_small_cluster_proves_everything_every_night() {
-    let mut world = World::new(1, Level::THREE);
+    let mut world = World::new(1, Level::RELEASED);
     for _ in 0..3 {
         world.damage.insert((table_id(1), Vnode(7)), 2);
         let job = night(&mut world);
@@ -82,14 +87,11 @@ fn a_small_cluster_proves_everything_every_night() {
 }
 
 #[test]
-fn the_window_is_checked_and_needs_level_3() {
-    let mut world = World::new(1, Level::TWO);
-    assert_eq!((set_window(&mut world, 60), world.state.audit_window_s()), (Err(Reason::Level), None));
+fn the_window_is_checked_and_can_be_lifted() {
+    let mut world = World::new(1, Level::RELEASED);
+    world.commit(no_incremental_audits()).unwrap();
     world.vnode_us = 600 * SECOND;
-    let job = begin_night(&mut world);
-    assert_eq!((job, summary(&world.finish(job)).vnodes_checked), (1, UNITS), "one job of five hours");
 
-    world.commit(Entry::LevelRaised(Level::THREE)).unwrap();
     assert_eq!((set_window(&mut world, 86_401), world.state.audit_window_s()), (Err(Reason::BadOption), Some(14_400)));
     assert!(summary(&night(&mut world)).vnodes < UNITS);
     assert_eq!([0, 0].map(|window_s| set_window(&mut world, window_s)), [Ok(Applied::Changed), Ok(Applied::AlreadySo)]);
@@ -197,7 +199,7 @@ pub(super) fn disturb(world: &mut World, number: usize) {
             world.commit(Entry::TruncateTable { id: table_id(number), table }).unwrap();
         }
         _ => {
-            world.commit(create_table(number, ("part", format!("t{number}").as_str()), Level::THREE)).unwrap();
+            world.commit(create_table(number, ("part", format!("t{number}").as_str()))).unwrap();
         }
     }
 }
@@ -247,13 +249,12 @@ fn commit(state: &mut ClusterState, entry: &Entry) {
 /// Runs a cycle of four nights over 4,096 vnodes, in which each table but the first fails in a vnode of its own.
 /// Returns the bytes of the largest entry, and those that the state has grown by.
 fn stored_bytes(tables: usize) -> (usize, usize) {
-    let mut state = first_state(Level::THREE, 4_096);
+    let mut state = first_state(Level::RELEASED, 4_096);
     let keyspace = CreateKeyspace { name: "whole".into(), replication: Default::default(), if_not_exists: false };
     commit(&mut state, &Entry::from(keyspace));
-    (0..tables).for_each(|index| {
-        commit(&mut state, &create_table(index, ("whole", format!("t{index}").as_str()), Level::THREE))
-    });
+    (0..tables).for_each(|index| commit(&mut state, &create_table(index, ("whole", format!("t{index}").as_str()))));
     commit(&mut state, &Entry::Repair(RepairChange::Observe { at: Stamp(MIDNIGHT) }));
+    commit(&mut state, &no_incremental_audits());
     let (before, mut largest) = (state.encode().len(), 0);
     for quarter in 0..4_u32 {
         let at = Stamp(MIDNIGHT + i64::from(quarter + 2) * DAY_US);
@@ -270,14 +271,15 @@ fn stored_bytes(tables: usize) -> (usize, usize) {
         };
         commit(&mut state, &Entry::Repair(cancel));
         let result = |index: usize| (table_id(index), move |vnode: Vnode| index == 0 || vnode.0 as usize != 4 * index);
-        let end = Entry::Repair(RepairChange::EndNight {
+        let end = Entry::Repair(RepairChange::EndAudit {
             job,
             state: RepairState::NotProven,
             at,
             placement_sum,
             unproven: (1..tables).filter(|index| index / 256 == quarter as usize).map(table_id).collect(),
             summary: RepairSummary::default(),
-            coverage: AuditCoverage::new(&state, |vnode| vnode.0 / 1_024 == quarter, (0..tables).map(result)),
+            coverage: Some(AuditCoverage::new(&state, |vnode| vnode.0 / 1_024 == quarter, (0..tables).map(result))),
+            extent: Box::default(),
         });
         largest = end.encode().len().max(largest);
         commit(&mut state, &end);

@@ -1,4 +1,4 @@
-//! What the metadata keeps of ended jobs from level 6: the extent of each audit, and the totals.
+//! What the metadata keeps of ended jobs: the extent of each audit, and the totals.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use trefoil_meta::metadata::{
 use trefoil_model::{NodeId, Vnode};
 
 use super::world::{UNIT_BYTES, VNODES, World, create_table, table_id};
-use super::{DAMAGE, UNITS, damaged_at, renumber, spec, start_incremental};
+use super::{DAMAGE, UNITS, damaged, renumber, spec, start_incremental};
 
 fn cancel(world: &mut World, job: u64, summary: RepairSummary) {
     let state = RepairState::Cancelled;
@@ -34,7 +34,7 @@ fn an_audit_records_its_bytes_the_oldest_proof_that_it_built_on_and_the_largest_
 
     world.records.remove(&(table_id(2), Vnode(0)));
     for index in 10..30 {
-        world.commit(create_table(index, ("whole", &format!("t{index}")), Level::NEWEST)).unwrap();
+        world.commit(create_table(index, ("whole", &format!("t{index}")))).unwrap();
     }
     let changes = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
     world.finish(changes);
@@ -72,7 +72,7 @@ fn a_vnode_counts_once_as_compared_in_full_however_often_it_is_repeated() {
 }
 
 #[test]
-fn totals_count_from_level_6_and_outlive_the_history() {
+fn totals_outlive_the_history() {
     let run = |world: &mut World, spec| {
         let job = world.start_job(spec);
         let state = world.finish(job).state;
@@ -80,13 +80,8 @@ fn totals_count_from_level_6_and_outlive_the_history() {
         (state, totals.healed_rows, totals.failed_jobs)
     };
     let audit = spec(RepairMode::Audit);
-    let mut world = damaged_at(Level::FIVE, 1);
+    let mut world = damaged(1);
     let damage = world.damage.clone();
-    assert_eq!(run(&mut world, audit.clone()), (RepairState::Proven, 0, 0));
-    assert_eq!(world.state.repairs().extent(1), None);
-
-    world.commit(Entry::LevelRaised(Level::NEWEST)).unwrap();
-    world.damage = damage.clone();
     assert_eq!(run(&mut world, RepairSpec { dry_run: true, ..audit.clone() }), (RepairState::Differing, 0, 0));
     world.undecidable.insert((table_id(2), Vnode(3)));
     assert_eq!(run(&mut world, audit.clone()), (RepairState::NotProven, DAMAGE, 1));

@@ -19,14 +19,15 @@ fn run_until(world: &mut World, hours: u64) {
     }
 }
 
-/// The hour in which each job started.
+/// The hour in which each audit started.
 fn starts(world: &World) -> Vec<u64> {
-    world.state.repairs().jobs().iter().map(|job| (job.started_at.0 - MIDNIGHT) as u64 / HOUR).collect()
+    let audits = world.state.repairs().jobs().iter().filter(|job| job.spec.mode == RepairMode::Audit);
+    audits.map(|job| (job.started_at.0 - MIDNIGHT) as u64 / HOUR).collect()
 }
 
 #[test]
 fn one_job_starts_every_night_but_the_first_and_missed_nights_are_made_up_once() {
-    let mut world = World::new(1, Level::TWO);
+    let mut world = World::new(1, Level::RELEASED);
     let epoch = world.state.epoch();
     world.run(3_500);
     assert_eq!(world.state.epoch(), epoch, "a young cluster writes nothing by itself");
@@ -45,7 +46,7 @@ fn one_job_starts_every_night_but_the_first_and_missed_nights_are_made_up_once()
 
 #[test]
 fn a_changed_schedule_applies_from_now_on_and_the_alarm_outlives_it() {
-    let mut world = World::new(1, Level::TWO);
+    let mut world = World::new(1, Level::RELEASED);
     let set = |world: &mut World, schedule| {
         world.commit(Entry::Repair(RepairChange::Schedule { schedule, at: world.time() }))
     };
@@ -70,15 +71,6 @@ fn a_changed_schedule_applies_from_now_on_and_the_alarm_outlives_it() {
     assert_eq!(starts(&world), [103, 146]);
 }
 
-#[test]
-fn nothing_is_proposed_at_level_1() {
-    let mut world = World::new(1, Level::ONE);
-    let epoch = world.state.epoch();
-    run_until(&mut world, 100);
-    assert_eq!(world.state.epoch(), epoch);
-    assert_eq!(start(&mut world, "key", spec(RepairMode::Audit)), Err(Reason::Level));
-}
-
 fn start(world: &mut World, key: &str, spec: RepairSpec) -> Result<Applied, Reason> {
     let start = RepairChange::Start { key: key.to_owned(), spec, scheduled: false, at: world.time() };
     world.commit(Entry::Repair(start)).map_err(|refusal| refusal.reason)
@@ -86,7 +78,7 @@ fn start(world: &mut World, key: &str, spec: RepairSpec) -> Result<Applied, Reas
 
 #[test]
 fn starts_are_idempotent_checked_and_bounded() {
-    let (mut world, audit) = (World::new(1, Level::TWO), spec(RepairMode::Audit));
+    let (mut world, audit) = (World::new(1, Level::RELEASED), spec(RepairMode::Audit));
     assert_eq!(start(&mut world, "key", audit.clone()), Ok(Applied::Changed));
     assert_eq!(start(&mut world, "key", audit.clone()), Ok(Applied::AlreadySo));
     assert_eq!(start(&mut world, "key", spec(RepairMode::Reconcile)), Err(Reason::Exists));

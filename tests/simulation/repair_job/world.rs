@@ -93,7 +93,7 @@ pub struct World {
     pub audits: Vec<(TableId, Vnode, u64)>,
     /// When a full comparison last left the replicas equal.
     pub proofs: BTreeMap<(TableId, Vnode), Stamp>,
-    /// The start of the last audit of either kind that left the replicas equal, as they record it from level 6.
+    /// The start of the last audit of either kind that left the replicas equal, as they record it.
     pub records: BTreeMap<(TableId, Vnode), Stamp>,
     /// The acknowledged writes, each with the number of the jobs that had been started before.
     writes: Vec<(Slice, MutationName, u64)>,
@@ -114,10 +114,9 @@ pub fn first_state(level: Level, vnodes: u32) -> ClusterState {
 }
 
 /// The entry that creates the table with [`table_id`] of `index`.
-pub fn create_table(index: usize, (keyspace, name): (&str, &str), level: Level) -> Entry {
+pub fn create_table(index: usize, (keyspace, name): (&str, &str)) -> Entry {
     let key = ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey };
-    let timestamps = if level == Level::ONE { Timestamps::Bounded } else { Timestamps::Any };
-    let options = TableOptions { timestamps, ..TableOptions::default() };
+    let options = TableOptions { timestamps: Timestamps::Any, ..TableOptions::default() };
     let table =
         CreateTable { keyspace: keyspace.into(), name: name.into(), columns: vec![key], options, if_not_exists: false };
     Entry::CreateTable { id: table_id(index), table }
@@ -152,7 +151,7 @@ impl World {
             world.commit(Entry::from(keyspace)).unwrap();
         }
         for (index, table) in TABLES.into_iter().enumerate() {
-            world.commit(create_table(index, table, level)).unwrap();
+            world.commit(create_table(index, table)).unwrap();
         }
         (1..=6).for_each(|id| world.start_node(NodeId(id)));
         let up = world.up();
@@ -461,7 +460,7 @@ impl World {
                 healed = if job.spec.dry_run { 0 } else { self.damage.remove(&(table, vnode)).unwrap_or(0) };
                 let proof = (differing == healed).then_some(((table, vnode), self.time()));
                 self.proofs.extend(proof.filter(|_| !state.repairs().is_incremental(job.id)));
-                if proof.is_some() && state.level() >= Level::SIX {
+                if proof.is_some() {
                     self.records.insert((table, vnode), job.started_at);
                 }
             }

@@ -5,7 +5,6 @@
 use trefoil_cluster::coordinator::Consistency;
 use trefoil_cluster::requests::admission::{self, NOT_WHOLE};
 use trefoil_cluster::requests::{Filter, Refusal, SearchJob};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Page, ReadCost, Target, Token, Vnode};
 use trefoil_storage::store::Access;
 
@@ -241,7 +240,7 @@ fn search_randomly(world: &mut World, random: &mut Random, levels: &[Consistency
 #[test]
 fn random_searches_agree_with_scans_through_crashes_and_a_move() {
     for seed in 1..=6 {
-        let level = if seed == 1 { Level::THREE } else { levels::of_seed(seed) };
+        let level = levels::of_seed(seed);
         let (world, random) = (&mut World::at(level, seed, true), &mut Random::new(seed));
         for round in 0..12 {
             (0..10).for_each(|_| write_randomly(world, random));

@@ -1,4 +1,4 @@
-//! At level 4, replicas skip stale entries and read candidates together. The results stay those of a plain scan.
+//! Replicas skip stale entries and read candidates together. The results stay those of a plain scan.
 
 use trefoil_model::Direction;
 

@@ -169,7 +169,7 @@ fn a_view_has_what_the_replicas_hold_together() {
 
 #[test]
 fn a_row_is_verified_on_the_replica_that_nominated_it() {
-    for level in [Level::THREE, Level::NEWEST] {
+    for level in [Level::RELEASED, Level::NEWEST] {
         verify_on_nominators(&mut World::at(level, 3, true));
     }
 }
@@ -230,7 +230,7 @@ fn compare_randomly(world: &mut World, random: &mut Random, levels: &[Consistenc
 fn random_reads_of_views_agree_with_scans_through_crashes_and_a_move() {
     let mut compared = 0;
     for seed in [1, 3, 6] {
-        let level = if seed == 1 { Level::THREE } else { levels::of_seed(seed) };
+        let level = levels::of_seed(seed);
         let (world, random) = (&mut World::at(level, seed, true), &mut Random::new(seed));
         for round in 0..10 {
             (0..10).for_each(|_| write_randomly(world, random));

@@ -103,7 +103,7 @@ impl Refusal {
         let named = PHRASES.iter().filter(|(_, phrase)| reply.fails_with(phrase)).map(|(refusal, _)| *refusal);
         let coded = match reply.hazard {
             Some(Hazard::StrandedWrites) => Some(Refusal::StrandedWrites),
-            // From level 3 on, every other load leaves an origin that a restore follows.
+            // Every other load leaves an origin that a restore follows.
             Some(Hazard::IncompleteTable) => Some(Refusal::CancelledUndo),
             _ => None,
         };

@@ -199,7 +199,6 @@ impl Collector {
         let WriteBody::Changes(changes) = &request.body else { return Ok(()) };
         let table = &request.table.table;
         let now = Stamp(self.now_us);
-        changes::check_long_elements(&request.table.state, table, changes).map_err(refusal)?;
 
         let build = |stamp: Stamp| {
             let context = WriteContext { table, stamp, default_timestamp: self.default_timestamp, request_id: &[] };

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use trefoil_cluster::requests::SerialLevel;
 use trefoil_cql::execution::{BoundValue, Options};
-use trefoil_meta::metadata::Level;
 
-use crate::bench::{Bench, Node, lines};
+use crate::bench::{Bench, lines};
 
 const PETS: &str = "CREATE TABLE pets (k int, c text, v int, at timestamp, PRIMARY KEY (k, c))";
 
@@ -78,16 +77,6 @@ fn set_elements_and_map_keys_may_be_long() {
     assert!(bench.rows("SELECT s, f, m FROM t") == [expected]);
     bench.run(&format!("UPDATE t SET s = s - {{'{long}'}} WHERE k = 1"));
     assert!(bench.rows("SELECT s FROM t") == [r#"["a"]"#]);
-}
-
-#[test]
-fn below_level_3_a_long_element_stops_its_whole_batch() {
-    let node = Node::at_level(Level::TWO, "CREATE TABLE t (k int PRIMARY KEY, s set<text>)");
-    let (mut bench, long) = (Bench { node, waits: 0, searches: false, cpu_clock: None }, "x".repeat(70_000));
-    let inserts = format!("INSERT INTO t (k) VALUES (1) INSERT INTO t (k, s) VALUES (2, {{'{long}'}})");
-    let error = bench.error(&format!("BEGIN UNLOGGED BATCH {inserts} APPLY BATCH"));
-    assert!(error.message.contains("needs cluster level 3"), "{error}");
-    assert!(bench.rows("SELECT k FROM t").is_empty());
 }
 
 #[test]

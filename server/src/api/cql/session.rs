@@ -56,10 +56,7 @@ impl Session {
         let mut reply = self.outbox.open(envelope.stream);
         let mut warnings = Vec::new();
         if envelope.is_traced() {
-            match trace::begin(&self.dispatcher, envelope, &mut warnings) {
-                Ok(recording) => reply.recording = recording,
-                Err(error) => return reply.send(Response::Error(&error), &warnings),
-            }
+            reply.recording = trace::begin(&self.dispatcher, envelope, &mut warnings);
         }
 
         let resolved = self.resolve(envelope, &mut warnings).await;

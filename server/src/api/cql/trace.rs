@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use trefoil_cql::Result;
 use trefoil_cql::native::{BatchQuery, Envelope, Request};
 use trefoil_cql::system::{TRACES, is_computed};
 
@@ -22,14 +21,14 @@ pub(super) fn begin(
     dispatcher: &Dispatcher,
     envelope: &Envelope,
     warnings: &mut Vec<String>,
-) -> Result<Option<Arc<Recording>>> {
-    let Some((_, request)) = TRACEABLE.iter().find(|(opcode, _)| *opcode == envelope.opcode) else { return Ok(None) };
-    let recording = dispatcher.begin_trace(request)?;
+) -> Option<Arc<Recording>> {
+    let (_, request) = TRACEABLE.iter().find(|(opcode, _)| *opcode == envelope.opcode)?;
+    let recording = dispatcher.begin_trace(request);
     if !is_computed(&dispatcher.shared().cluster.load(), TRACES) {
         let id = recording.id;
         warnings.push(format!("the stored keyspace {TRACES} hides the traces from drivers; see `trefoil traces {id}`"));
     }
-    Ok(Some(recording))
+    Some(recording)
 }
 
 /// Adds the statements of an accepted request to its trace. They are decoded again, so that other requests need not

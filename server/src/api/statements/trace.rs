@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_cql::native::consistency;
-use trefoil_cql::{Error, Result};
 use trefoil_meta::cql::lexer::{Dialect, Kind};
-use trefoil_meta::metadata::Level;
 
 use super::Dispatcher;
 use crate::clock;
@@ -18,14 +16,11 @@ const DATA_VERBS: &str = "SELECT INSERT UPDATE DELETE BEGIN";
 const OTHER_TOKENS_MAX: usize = 2;
 
 impl Dispatcher {
-    /// Starts a trace. Fails below cluster level 3.
+    /// Starts a trace.
     #[cold]
-    pub(crate) fn begin_trace(&self, request: &str) -> Result<Arc<Recording>> {
-        let allowed = self.shared().cluster.load().require_level(Level::THREE, "tracing");
-        allowed.map_err(|refusal| Error::invalid(refusal.to_string()))?;
-
+    pub(crate) fn begin_trace(&self, request: &str) -> Arc<Recording> {
         let node = self.shared().identity.node;
-        Ok(self.admin.traces.begin(node, self.call.sender(), self.call.role_life(), request, clock::now()))
+        self.admin.traces.begin(node, self.call.sender(), self.call.role_life(), request, clock::now())
     }
 
     /// Adds the statements of a request to its trace, once they have been accepted. Each is given as a prepared ID and

@@ -11,7 +11,7 @@ use crate::coordinate::traceparent::TraceParent;
 use crate::coordinate::traces::Recording;
 use crate::coordinate::workload::Subject;
 
-/// Starts a trace for the caller, if the cluster can.
+/// Starts a trace for the caller, unless the request is internal.
 pub(crate) type BeginTrace<'a> = &'a dyn Fn() -> Option<Arc<Recording>>;
 
 /// The trace context and the trace of an operation that has either. Boxed, so that other operations stay small.

@@ -85,8 +85,8 @@ impl Asking {
     /// The next reply.
     pub async fn reply(&mut self) -> v1::PeerReply {
         while self.got.is_empty() {
-            let message = tokio::time::timeout(PATIENCE, self.replies.next()).await;
-            self.got = message.expect("a reply in time").unwrap().unwrap().replies;
+            let message = tokio::time::timeout(PATIENCE, self.replies.messages().next()).await;
+            self.got = message.expect("a reply in time").unwrap().replies;
         }
         self.got.remove(0)
     }

@@ -1,4 +1,4 @@
-//! The system calls of a framed link, its bounds, and when it is chosen.
+//! The system calls of a link, and its bounds.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -8,15 +8,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
-use tokio::net::TcpListener;
 use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
-use trefoil_proto::v1::{Hello, PeerOperation, PeerReply, peer_operation};
+use trefoil_proto::v1::{PeerOperation, peer_operation};
 
 use super::*;
+use crate::peers::LinkCompression;
 use crate::peers::queue::{Outbox, Refused};
-use crate::peers::{Link, LinkCompression, LinkEvents, Peers, run_link};
 
 /// Counts the reads and writes that have moved bytes.
 struct Counted(DuplexStream, Arc<AtomicUsize>);
@@ -152,7 +151,7 @@ async fn messages_of_any_size_arrive_in_order_before_the_end() {
 }
 
 #[tokio::test]
-async fn an_open_link_packs_from_level_four_on_whichever_thread_writes() {
+async fn an_open_link_packs_by_its_setting_whichever_thread_writes() {
     let member = |zone: &str| Member {
         zone: Zone { region: "r".to_owned(), name: zone.to_owned() },
         peer_address: format!("{zone}:1"),
@@ -164,20 +163,18 @@ async fn an_open_link_packs_from_level_four_on_whichever_thread_writes() {
     let mut pair = Pair::holding(1 << 10).await;
     pair.outbox.allow_packed_frames();
 
-    for (level, setting, is_packed) in [
-        (Level::THREE, LinkCompression::Always, false),
-        (Level::FOUR, LinkCompression::Always, true),
-        (Level::FOUR, LinkCompression::Off, false),
-        (Level::FOUR, LinkCompression::Always, true),
-    ] {
-        pair.outbox.locate(&birth_at(&birth, level).unwrap(), NodeId(1), NodeId(2), setting);
+    let state = birth_at(&birth, Level::NEWEST).unwrap();
+    for (setting, is_packed) in
+        [(LinkCompression::Always, true), (LinkCompression::Off, false), (LinkCompression::Always, true)]
+    {
+        pair.outbox.locate(&state, NodeId(1), NodeId(2), setting);
         // The task finishes the compression of the larger one. Only a packed one fits the connection in one write.
         for bytes in [2_000, 200_000] {
             pair.take_calls();
             let outbox = pair.outbox.clone();
             std::thread::spawn(move || eager::gather(|| outbox.operation(write(7, bytes)).unwrap())).join().unwrap();
             assert!(pair.receive(1).await == [write(7, bytes)]);
-            assert_eq!(pair.take_calls() == [1, 1], is_packed, "{setting:?} at level {level}, {bytes} bytes");
+            assert_eq!(pair.take_calls() == [1, 1], is_packed, "{setting:?}, {bytes} bytes");
         }
     }
 }
@@ -222,31 +219,5 @@ async fn a_bad_start_is_an_error_and_never_an_end() {
     ] {
         let error = reader_of(&bytes).await.first().await.unwrap_err();
         assert!(error.contains(reason), "{bytes:?}: {error}");
-    }
-}
-
-struct AtLevel(u32);
-
-impl LinkEvents for AtLevel {
-    fn replies(&self, _: NodeId, _: Vec<PeerReply>) {}
-
-    fn lost(&self, _: NodeId) {}
-
-    fn hello(&self) -> Hello {
-        Hello { level: self.0, ..Hello::default() }
-    }
-}
-
-#[tokio::test]
-async fn links_are_framed_only_from_level_three_on() {
-    for (level, expected) in [(0, &b"PRI * HT"[..]), (2, &b"PRI * HT"[..]), (3, PREAMBLE)] {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let link = Arc::new(Link::new(NodeId(2), listener.local_addr().unwrap().to_string()));
-        let task = tokio::spawn(run_link(link, Arc::new(Peers::new(NodeId(1))), Arc::new(AtLevel(level))));
-        let mut first = [0_u8; 8];
-        // A busy machine may make the link give up a connection, and dial again.
-        while listener.accept().await.unwrap().0.read_exact(&mut first).await.is_err() {}
-        assert_eq!(&first[..], expected, "level {level}");
-        task.abort();
     }
 }

@@ -2,12 +2,23 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::pin::Pin;
+
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use trefoil_proto::v1::{Acknowledged, ReplicaPage, peer_operation};
 
 use super::*;
 use crate::peers::parts::Reassembly;
+
+/// Lets tests take the messages that a link would write.
+impl Stream for Outgoing {
+    type Item = PeerMessage;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<PeerMessage>> {
+        self.poll_message(context)
+    }
+}
 
 fn write(id: u64, bytes: usize) -> PeerOperation {
     PeerOperation { id, op: Some(peer_operation::Op::Write(Bytes::from(vec![0; bytes]))), ..PeerOperation::default() }
@@ -67,8 +78,7 @@ fn nothing_is_queued_that_fits_in_no_message() {
         assert!(message.encoded_len() <= MESSAGE_BYTES_MAX);
         replies.extend(message.replies);
     }
-    assert_eq!(replies.len(), 3);
-    assert!(matches!(replies[2].result, Some(peer_reply::Result::Failure(_))));
+    assert_eq!(replies.len(), 2, "the largest reply is sent in parts");
 }
 
 #[test]
@@ -104,7 +114,6 @@ fn a_stream_that_ends_sends_the_replies_that_are_due() {
 #[test]
 fn a_reply_larger_than_a_message_is_sent_in_parts_and_delays_no_other() {
     let (outbox, mut outgoing) = stream();
-    outbox.allow_reply_parts();
     let large = page(1, 2 * MESSAGE_BYTES_MAX);
     outbox.reply(large.clone());
     outbox.reply(page(2, 10));
@@ -122,7 +131,6 @@ fn a_reply_larger_than_a_message_is_sent_in_parts_and_delays_no_other() {
 #[test]
 fn large_replies_that_wait_are_bounded() {
     let (outbox, mut outgoing) = stream();
-    outbox.allow_reply_parts();
     (0..3).for_each(|id| outbox.reply(page(id, LARGE_REPLIES_BYTES_MAX / 2)));
     assert!(next(&mut outgoing).unwrap().reply_part.is_some());
     let refused = next(&mut outgoing).unwrap().replies.remove(0);

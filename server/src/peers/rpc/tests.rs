@@ -28,12 +28,6 @@ struct Mock {
 
 #[tonic::async_trait]
 impl Peer for Mock {
-    type LinkStream = BoxStream<'static, Result<v1::PeerMessage, Status>>;
-
-    async fn link(&self, _: Request<Streaming<v1::PeerMessage>>) -> Result<Response<Self::LinkStream>, Status> {
-        Err(Status::unimplemented("no links"))
-    }
-
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
         self.connections.lock().insert(request.remote_addr());
         Ok(Response::new(v1::CallResponse { body: Bytes::new(), node_id: self.node_id }))

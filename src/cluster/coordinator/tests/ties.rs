@@ -33,12 +33,7 @@ fn read(readings: &[[&'static str; 3]], has_all_ids: bool) -> Vec<ReadAction> {
             let mut entries = Vec::new();
             put_entry(&mut entries, &fragment(text));
             let page = Page { entries: entries.into(), end: PageEnd::Complete };
-            op.guard_conflicts(&page, |_, _| ConflictGuard {
-                known: vec![],
-                has_all_ids,
-                settled_below: None,
-                is_audited: true,
-            });
+            op.guard_conflicts(&page, |_, _| ConflictGuard { known: vec![], has_all_ids, settled_below: None });
             op.page(replica, page, &mut out);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trefoil_meta::metadata::{ClusterState, Entry, Level};
+use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_model::{NodeId, PartitionKey, Stamp};
@@ -391,10 +391,7 @@ impl Audit {
                 let pushed = self.usable(unit, part).and_then(|mut pushed| pushed.pop());
                 let mut answered = targets.iter().zip(pushed.iter().flat_map(|(_, pushed)| &pushed.verdicts));
                 if let Some((node, _)) = answered.find(|(_, verdict)| matches!(verdict, Err(Problem::Tied))) {
-                    match self.state.level() >= Level::FOUR {
-                        true => self.cases[at].on_tied(*node),
-                        false => self.leave_tied(at, Problem::Tied.on(*node)),
-                    }
+                    self.cases[at].on_tied(*node);
                     continue;
                 }
 

@@ -1,7 +1,7 @@
 //! The terms of one audit, which the driver chooses and every replica follows: the vnodes and tables, their versions,
 //! one time for expiry, and one purge bound per vnode.
 
-use trefoil_meta::metadata::{ClusterState, Epoch, Level};
+use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{
     KeyspaceId, NodeId, Stamp, Table, TableId, Timestamp, TokenRange, Vnode, fingerprint, wire_struct,
@@ -147,9 +147,7 @@ pub(super) fn plan(state: &ClusterState, task: &AuditTask, wall: Stamp) -> (Plan
     };
     let replicas = vnodes.first().map(|vnode| replicas_of(*vnode)).unwrap_or_default();
 
-    let invalid = if state.level() < Level::TWO {
-        Some("an audit needs cluster level 2; see `trefoil upgrade status`".to_owned())
-    } else if vnodes.len() * tables.len() > AUDIT_UNITS_MAX {
+    let invalid = if vnodes.len() * tables.len() > AUDIT_UNITS_MAX {
         Some(format!("one audit covers at most {AUDIT_UNITS_MAX} pairs of a vnode and a table"))
     } else {
         replicas.is_empty().then(|| "the keyspace has no replicas in the requested regions".to_owned())

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{ClusterState, Level, RepairCounts, RepairJob};
+use trefoil_meta::metadata::{ClusterState, RepairCounts, RepairJob};
 use trefoil_meta::ring::Ring;
 use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
@@ -152,7 +152,7 @@ impl Ledgers {
         self.0.get(&(job.id, job.started_at)).cloned().unwrap_or_default()
     }
 
-    /// Adds the outcome of a batch, from level 6 on with the amount of data that it has read, and returns its failures.
+    /// Adds the outcome of a batch with the amount of data that it has read, and returns its failures.
     /// Removes the ledgers of jobs that have ended.
     pub fn record(
         &mut self,
@@ -175,9 +175,7 @@ impl Ledgers {
             }
         }
 
-        if state.level() >= Level::SIX {
-            ledger.extent.add_batch(extent, &checked);
-        }
+        ledger.extent.add_batch(extent, &checked);
         ledger.streamed_bytes = ledger.streamed_bytes.saturating_add(outcome.streamed_bytes);
         for (link, bytes) in &outcome.links {
             let sum = ledger.links.entry(link.clone()).or_default();

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The [`Driver`] stores nothing. A node that takes over collects the workers' ledgers and continues from them.
-//! From level 3 the nightly audits cover only the vnodes that fit into their window (`rotation.rs`).
+//! The nightly audits cover only the vnodes that fit into their window (`rotation.rs`).
 //!
 //! **Invariants:**
 //!
@@ -22,10 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use audit::Audit;
 use reconcile::Reconcile;
 use tally::Tally;
-use trefoil_meta::metadata::{
-    ClusterState, Entry, Level, RepairChange, RepairFinding, RepairJob, RepairMode, RepairState, RepairSummary,
-};
-use trefoil_model::{Instant, NodeId, Stamp, Vnode};
+use trefoil_meta::metadata::{ClusterState, Entry, RepairChange, RepairJob, RepairMode, RepairState, RepairSummary};
+use trefoil_model::{Instant, NodeId, Stamp};
 
 pub use ledger::{Ledger, Ledgers};
 pub use messages::{Answer, Batch, Call, Gap, Progress, Request};
@@ -59,9 +57,6 @@ const UNRECORDED_AFTER_US: u64 = 15 * SECOND_US;
 const OBSERVE_EVERY_US: u64 = 3_600 * SECOND_US;
 
 const DOWN: &str = "is down or unreachable";
-
-const NEEDS_LEVEL_6: &str = "the nightly incremental audit needs cluster level 6; upgrade all nodes, then run `trefoil \
-                             upgrade finish`";
 
 fn patience_us(job: &RepairJob) -> u64 {
     u64::from(job.spec.give_up_after_s) * SECOND_US
@@ -203,12 +198,7 @@ impl Run {
     }
 
     fn step(&mut self, view: &View, job: &RepairJob, actions: &mut Vec<Action>) {
-        // Below level 6 an incremental audit compares everything, and would use up the window of the full one.
-        if view.state.repairs().is_nightly_incremental(job) && view.state.level() < Level::SIX {
-            self.conclusion.get_or_insert_with(|| Conclusion::needs_level_6(view, job));
-        } else {
-            self.advance(view, job, actions);
-        }
+        self.advance(view, job, actions);
 
         if let Some(conclusion) = self.conclusion.as_mut().filter(|conclusion| conclusion.propose_at <= view.now) {
             conclusion.propose_at = view.now.plus_us(PROPOSE_EVERY_US);
@@ -250,7 +240,7 @@ impl Run {
 
         let audit = self.audit();
         let coverage = audit.and_then(|audit| audit.coverage(view, job));
-        let extent = audit.filter(|_| view.state.level() >= Level::SIX).map(|audit| Box::new(audit.extent(view)));
+        let extent = audit.map(|audit| Box::new(audit.extent(view)));
         if coverage.is_none() {
             unproven.extend(plan::left_out(view.state, job));
         }
@@ -258,14 +248,11 @@ impl Run {
         let job = job.id;
         let at = view.time;
         let placement_sum = view.state.placement_sum();
-        let change = match (coverage, extent) {
-            (coverage, Some(extent)) => {
+        let change = match extent {
+            Some(extent) => {
                 RepairChange::EndAudit { job, state, at, placement_sum, unproven, summary, coverage, extent }
             }
-            (Some(coverage), None) => {
-                RepairChange::EndNight { job, state, at, placement_sum, unproven, summary, coverage }
-            }
-            (None, None) => RepairChange::End { job, state, at, placement_sum, unproven, summary },
+            None => RepairChange::End { job, state, at, placement_sum, unproven, summary },
         };
         Conclusion::new(view, state, change)
     }
@@ -273,7 +260,7 @@ impl Run {
     /// The entry that records what an audit had read when it was cancelled. It is proposed only once.
     fn extent_if_cancelled(&self, view: &View, job: u64) -> Option<Entry> {
         let is_cancelled = view.state.repairs().job(job)?.state == RepairState::Cancelled;
-        let audit = self.audit().filter(|_| is_cancelled && view.state.level() >= Level::SIX)?;
+        let audit = self.audit().filter(|_| is_cancelled)?;
 
         Some(Entry::Repair(RepairChange::EndAudit {
             job,
@@ -314,20 +301,5 @@ impl Conclusion {
             reached_at: view.now,
             propose_at: view.now,
         }
-    }
-
-    /// Cancels a nightly incremental audit that cannot run at the cluster's level.
-    fn needs_level_6(view: &View, job: &RepairJob) -> Conclusion {
-        let object = "all tables".to_owned();
-        let finding = RepairFinding { object, vnodes: 0, first: Vnode(0), reason: NEEDS_LEVEL_6.to_owned() };
-        let cancel = RepairChange::End {
-            job: job.id,
-            state: RepairState::Cancelled,
-            at: view.time,
-            placement_sum: view.state.placement_sum(),
-            unproven: BTreeSet::new(),
-            summary: RepairSummary { findings: vec![finding], ..RepairSummary::default() },
-        };
-        Conclusion::new(view, RepairState::Cancelled, cancel)
     }
 }

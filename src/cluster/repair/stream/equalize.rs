@@ -5,17 +5,17 @@
 //!            └─ different ─► large page: again, small ─► the pages ─► merged ─► each source gets what it lacks
 //! ```
 //!
-//! From level 5 on, only the spans that the sieve finds are walked in this way (`sieve.rs`).
+//! Only the spans that the sieve finds are walked in this way (`sieve.rs`).
 //!
 //! Mutation IDs cannot replace this comparison: a read repair has no ID, and may be the last copy of a write.
 //!
-//! From level 4 on, [ties](trefoil_model::tie) are left as they are. Catch-up ends a real tie, and the audit after the
+//! [Ties](trefoil_model::tie) are left as they are. Catch-up ends a real tie, and the audit after the
 //! rebuild reports a conflict.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Bound, KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, TableId};
@@ -55,11 +55,12 @@ pub(super) struct Equalizer {
     walks: Vec<Walk>,
 }
 
-/// The comparison of one vnode, or of a span of it.
+/// The comparison of one span of a vnode.
 struct Walk {
     position: usize,
-    /// The tables that are left; the last one is being compared.
-    tables: Vec<TableId>,
+    table: TableId,
+    /// Whether the last page has been compared.
+    is_compared: bool,
     /// The walk may end once it has passed this position.
     until: Option<Position>,
     after: Option<PagePosition>,
@@ -93,15 +94,11 @@ struct Context<'a> {
 
 impl Equalizer {
     /// Compares `tables` in those of `vnodes` that need it.
-    pub(super) fn new(local: &Local<'_>, task: &Task, tables: &[TableId], vnodes: &[Ready]) -> Equalizer {
+    pub(super) fn new(task: &Task, tables: &[TableId], vnodes: &[Ready]) -> Equalizer {
         let open: BTreeSet<usize> = (0..vnodes.len()).filter(|position| !vnodes[*position].is_equalized).collect();
-        let (sifted, walked): (Vec<usize>, Vec<usize>) =
-            open.iter().partition(|_| (local.state)().level() >= Level::FIVE);
-
         let stretch_bytes = task.limits.piece_bytes.saturating_mul(STRETCH_PIECES).max(STRETCH_BYTES_MIN);
-        let sieve = Sieve::new(tables.to_vec(), sifted.into_iter(), stretch_bytes);
-        let waiting = walked.into_iter().map(|position| Walk::new(position, tables.to_vec())).collect();
-        Equalizer { keyspace: task.keyspace, open, sieve, waiting, walks: Vec::new() }
+        let sieve = Sieve::new(tables.to_vec(), open.iter().copied(), stretch_bytes);
+        Equalizer { keyspace: task.keyspace, open, sieve, waiting: VecDeque::new(), walks: Vec::new() }
     }
 
     /// Uses the replies so far, and makes the calls that follow. Returns the result of each vnode that has ended.
@@ -185,29 +182,24 @@ impl Equalizer {
 }
 
 impl Walk {
-    fn new(position: usize, tables: Vec<TableId>) -> Walk {
-        let stage = Stage::Next;
-        let awaited = Vec::new();
-        Walk {
-            position,
-            tables,
-            until: None,
-            after: None,
-            page_bytes: PAGE_BYTES,
-            static_bytes: 0,
-            reserved_bytes: 0,
-            stage,
-            awaited,
-        }
-    }
-
     /// The walk of a span. It begins one fragment early, because a page cannot begin just before a partition's header.
     fn of_span(Span { position, table, from, to }: Span) -> Walk {
         let after = from.map(|Cut { last: Position { partition, bound }, .. }| {
             let row = if bound == Bound::bottom() { RowPosition::Header } else { RowPosition::At(bound) };
             PagePosition { partition, row }
         });
-        Walk { until: to, after, ..Walk::new(position, vec![table]) }
+        Walk {
+            position,
+            table,
+            is_compared: false,
+            until: to,
+            after,
+            page_bytes: PAGE_BYTES,
+            static_bytes: 0,
+            reserved_bytes: 0,
+            stage: Stage::Next,
+            awaited: Vec::new(),
+        }
     }
 
     /// Continues as far as the replies allow, and returns whether the walk is finished.
@@ -222,7 +214,7 @@ impl Walk {
                         written.map_err(|cause| CopyError::WriteRows { node, cause })?;
                     }
 
-                    if self.tables.is_empty() {
+                    if self.is_compared {
                         return Ok(true);
                     }
                     let nodes: Vec<NodeId> = context.ready.sources.iter().map(|(node, _)| *node).collect();
@@ -244,7 +236,7 @@ impl Walk {
                     let Ready { replicas, sources, .. } = &*context.ready;
                     let nodes: Vec<NodeId> = sources.iter().map(|(node, _)| *node).collect();
                     self.reserved_bytes = bytes;
-                    self.stage = Stage::Pages(PageRound::new(context.local.node, replicas, &nodes, true));
+                    self.stage = Stage::Pages(PageRound::new(context.local.node, replicas, &nodes));
                 }
                 Stage::Pages(round) => {
                     if let Some(replies) = self.replies(context, awaited)? {
@@ -256,19 +248,15 @@ impl Walk {
         Ok(false)
     }
 
-    fn table(&self) -> TableId {
-        self.tables[self.tables.len() - 1]
-    }
-
     fn command(&self, context: &Context<'_>) -> ReadCommand {
         let range = context.state.ring().vnode_bits().range(context.ready.vnode);
         // A repeated static row takes at most half of a page. Otherwise a large one would be read once per row.
         let limit_bytes = self.page_bytes.saturating_add(self.static_bytes.saturating_mul(2));
-        page_command(self.table(), range, self.after.clone(), limit_bytes)
+        page_command(self.table, range, self.after.clone(), limit_bytes)
     }
 
     fn scope(&self, context: &Context<'_>, node: NodeId) -> Scope {
-        context.ready.scope(context.state, self.table(), node)
+        context.ready.scope(context.state, self.table, node)
     }
 
     fn ask(&mut self, context: &mut Context<'_>, nodes: &[NodeId], known: Option<Vec<Digest>>) {
@@ -288,7 +276,7 @@ impl Walk {
         awaited: Vec<(NodeId, u64)>,
     ) -> Result<Option<Vec<(NodeId, PageReply)>>, CopyError> {
         let replies: Vec<_> = awaited.into_iter().map(|(node, id)| (node, context.calls.take(id))).collect();
-        let table = context.state.table(self.table());
+        let table = context.state.table(self.table);
         let Some(table) = table.filter(|_| replies.iter().all(|(_, reply)| !matches!(reply, Ok(PageReply::Dropped))))
         else {
             self.move_to(None, 0);
@@ -383,9 +371,7 @@ impl Walk {
     /// Continues after `end`, or with the next table.
     fn move_to(&mut self, end: Option<PagePosition>, static_bytes: u32) {
         let end = end.filter(|end| self.until.as_ref().is_none_or(|until| !has_passed(end, until)));
-        if end.is_none() {
-            self.tables.pop();
-        }
+        self.is_compared = end.is_none();
         (self.after, self.static_bytes) = (end, static_bytes);
     }
 }

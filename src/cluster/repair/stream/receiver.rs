@@ -226,7 +226,7 @@ impl Receiver {
     fn clear(&mut self, local: &Local<'_>) -> Transition {
         let is_verified = self.requeue_verified();
         let redundant = match room::to_discard(local, &self.task, &self.queue) {
-            Ok(Some(_)) if !is_verified => return self.begin_verifying(local),
+            Ok(Some(_)) if !is_verified => return self.begin_verifying(),
             Ok(redundant) => redundant,
             Err(reason) => {
                 self.give_up(&reason);
@@ -249,7 +249,7 @@ impl Receiver {
     }
 
     /// Equalizes all queued vnodes, which makes every source read its copy, even a sole one. Batches then skip this.
-    fn begin_verifying(&mut self, local: &Local<'_>) -> Transition {
+    fn begin_verifying(&mut self) -> Transition {
         let mut vnodes: Vec<Ready> = std::mem::take(&mut self.queue).into_values().collect();
         for ready in &mut vnodes {
             ready.is_equalized = ready.role == Role::Learner || ready.sources.is_empty();
@@ -259,7 +259,7 @@ impl Receiver {
             vnodes = vnodes.len(),
             "the disk cannot keep the previous data of lost vnodes; verifying the other replicas before discarding it"
         );
-        let equalizer = Equalizer::new(local, &self.task, &self.tables, &vnodes);
+        let equalizer = Equalizer::new(&self.task, &self.tables, &vnodes);
         (Phase::Verifying(vnodes, equalizer), None)
     }
 
@@ -314,7 +314,7 @@ impl Receiver {
             return (Phase::NextBatch, None);
         }
 
-        let equalizer = Equalizer::new(local, &self.task, &self.tables, &batch.vnodes);
+        let equalizer = Equalizer::new(&self.task, &self.tables, &batch.vnodes);
         (Phase::Copying(batch, Stage::Equalizing(equalizer)), None)
     }
 

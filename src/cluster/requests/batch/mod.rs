@@ -21,7 +21,6 @@ mod entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::{Instant, InternalTable, Invalid, PartitionKey, Stamp, Table, TableId, Token};
@@ -140,8 +139,7 @@ impl<H: Host> Batches<'_, '_, H> {
 
     fn write_parts(&mut self, mut batch: Box<Batch<H::Callers>>) {
         let logged = batch.written.stamp;
-        let is_tagged = self.node.state.level() >= Level::THREE;
-        let parts: Vec<Part> = batch.parts.iter().map(|part| part.clone().after_entry(logged, is_tagged)).collect();
+        let parts: Vec<Part> = batch.parts.iter().map(|part| part.clone().after_entry(logged)).collect();
         (batch.pending, batch.is_logged, batch.effect) = (parts.len(), true, Effect::Unknown);
 
         let id = self.ops.insert(Op::Batch(batch));
@@ -209,8 +207,6 @@ impl<H: Host> Context<'_, H> {
     fn build_batch(&mut self, requests: Vec<WriteRequest>) -> Result<(Entry, Part, Vec<Part>, WriteResult), Failure> {
         let invalid = |reason: String| Failure::not_applied(Cause::Invalid(Invalid::new(reason)));
         let first = requests.first().ok_or_else(|| invalid("the batch changes nothing".to_owned()))?;
-        let required = self.state.require_level(Level::TWO, "a logged batch over several partitions");
-        required.map_err(|refusal| invalid(refusal.to_string()))?;
 
         let table = TableView::of(self.state, TableId::internal(first.table.keyspace.id, InternalTable::Batches));
         let table = table.ok_or_else(Failure::table_dropped)?;
@@ -325,8 +321,7 @@ impl<H: Host> Context<'_, H> {
     }
 
     /// The parts of an open batch that can still be written. `None` if this node does not know all tables yet.
-    fn parts_to_replay(&mut self, mutations: Vec<Bytes>, logged_at: Stamp, deadline: Instant) -> Option<Vec<Part>> {
-        let trusted = Stamp(self.host.catch_up().stamp_us(self.host.trusted_wall_us()));
+    fn parts_to_replay(&self, mutations: Vec<Bytes>, logged_at: Stamp, deadline: Instant) -> Option<Vec<Part>> {
         let mut parts = Vec::new();
         for mutation in mutations {
             let mutation = without_dropped_columns(self.state, &mutation).unwrap_or(mutation);
@@ -336,12 +331,7 @@ impl<H: Host> Context<'_, H> {
             }
 
             let table = TableView::of(self.state, part.table)?;
-            if self.state.level() >= Level::FOUR {
-                part = part.replayed(logged_at);
-            } else if part.is_too_late(&table, logged_at, trusted) {
-                self.report_dropped_part(&table, logged_at);
-                continue;
-            }
+            part = part.replayed(logged_at);
             part.level = self.durable_level(&table, part.token);
             parts.push(part);
         }

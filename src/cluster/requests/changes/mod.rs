@@ -6,7 +6,6 @@
 
 mod elements;
 mod increment;
-mod long_elements;
 mod view_keys;
 
 use bytes::Bytes;
@@ -19,7 +18,6 @@ use trefoil_model::{
 
 pub use elements::{ElementOp, element_type, removed_type};
 pub use increment::Increment;
-pub use long_elements::check as check_long_elements;
 
 /// How far a client's timestamp may be ahead of the clock: three days. More indicates a wrong unit or a wrong clock,
 /// and nothing could overwrite the value for that long.

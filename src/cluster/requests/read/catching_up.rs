@@ -7,13 +7,9 @@
 //! LOCAL_ONE and LOCAL_QUORUM never leave their region, so in a keyspace with other regions they fail at once if too
 //! many local replicas are catching up.
 
-use trefoil_meta::metadata::Level;
-use trefoil_model::ReadCommand;
-
 use super::Session;
 use super::round::Round;
 use crate::coordinator::indices;
-use crate::requests::Context;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::operation::ReadRequest;
@@ -21,13 +17,6 @@ use crate::requests::roles::Reads;
 
 /// The backoff of a command that waits for replicas to catch up, in microseconds. Each attempt may transfer their pages.
 pub(super) const RETRY_US: u64 = 100_000;
-
-impl<H: Host> Context<'_, H> {
-    /// Whether this replica's page must be marked. At level 1 peers may not know the mark, and the read is refused.
-    pub(in crate::requests) fn is_catching_up(&self, command: &ReadCommand) -> bool {
-        self.state.level() >= Level::TWO && self.host.is_catching_up(command)
-    }
-}
 
 impl<H: Host> Reads<'_, '_, H> {
     /// Handles a command that failed without the replicas that are catching up. Returns the session if the command

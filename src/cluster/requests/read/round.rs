@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Target, Timestamp, Vnode};
 
@@ -231,7 +230,7 @@ impl<H: Host> Reads<'_, '_, H> {
         let deadline = session.request.deadline;
         let node = round.node(replica);
         let command = round.op.command();
-        let is_catching_up = node == self.node.host.id() && self.node.is_catching_up(command);
+        let is_catching_up = node == self.node.host.id() && self.node.host.is_catching_up(command);
         let host = &mut self.node.host;
 
         let request = match (node == host.id(), want) {
@@ -446,7 +445,7 @@ impl<H: Host> Reads<'_, '_, H> {
 
     /// Whether purging was suspended after the read had taken its metadata.
     fn is_outdated(&self, TableView { state, table, .. }: &TableView) -> bool {
-        may_be_suspended(state, table)
+        may_be_suspended(table)
             && self.node.is_suspended_since(table.id, state.suspensions().suspension_count(table.id))
     }
 
@@ -527,10 +526,5 @@ fn conflict_guard(
         Target::Partition(key) => has_ids(bits.vnode(key.token())),
         Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),
     };
-    ConflictGuard {
-        known: view.state.repairs().conflicts().cells_of(command.table),
-        has_all_ids,
-        settled_below: below,
-        is_audited: view.state.level() >= Level::TWO,
-    }
+    ConflictGuard { known: view.state.repairs().conflicts().cells_of(command.table), has_all_ids, settled_below: below }
 }

@@ -292,9 +292,9 @@ impl<H: Host> Context<'_, H> {
         self.check_read_version(table.id, version, own)?;
         Ok(AdmittedRead {
             reconciled: self.reconciled(table.keyspace, &command.target),
-            suspensions: may_be_suspended(self.state, table)
+            suspensions: may_be_suspended(table)
                 .then(|| (table.id, self.state.suspensions().suspension_count(table.id))),
-            is_catching_up: self.is_catching_up(command),
+            is_catching_up: self.host.is_catching_up(command),
             has_future_data: false,
         })
     }

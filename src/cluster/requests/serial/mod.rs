@@ -34,7 +34,6 @@ mod steps;
 use std::fmt;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Invalid, NodeId, PartitionKey, Target, Type};
 
 use super::Context;
@@ -113,7 +112,6 @@ impl SerialRequest {
         let table = &self.read.table;
         let refuse = |reason: String| table.refuse(Invalid::new(reason));
         let feature = if self.program.is_some() { "a conditional write" } else { "a serial read" };
-        table.state.require_level(Level::TWO, feature).map_err(|refusal| refuse(refusal.to_string()))?;
         if table.table.columns.iter().any(|column| column.ty == Type::Counter) {
             return Err(refuse(format!("{feature} cannot use a table of counters")));
         }

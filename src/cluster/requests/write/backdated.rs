@@ -1,7 +1,6 @@
 //! Backdated writes on the request path. They need a suspension of purging (`metadata/purging/suspension.rs`), and
 //! their data must reach only nodes that know of it.
 
-use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Stamp, Table, TableId, Timestamp, Timestamps};
 
@@ -40,7 +39,7 @@ impl<H: Host> Context<'_, H> {
     pub(in crate::requests) fn is_backdated_unknown(&self, record: &CheckedRecord) -> bool {
         let state = self.state;
         let stamp = record.stamp();
-        let Some(table) = state.table(record.table()).filter(|table| may_be_suspended(state, table)) else {
+        let Some(table) = state.table(record.table()).filter(|table| may_be_suspended(table)) else {
             return false;
         };
         let is_known =
@@ -62,9 +61,10 @@ impl<H: Host> Context<'_, H> {
     }
 }
 
-/// Whether the table can have a suspension that `state` lacks. From level 3 on, any table can be altered to allow one.
-pub(in crate::requests) fn may_be_suspended(state: &ClusterState, table: &Table) -> bool {
-    table.options.timestamps == Timestamps::Any || (state.level() >= Level::THREE && !table.id.is_internal())
+/// Whether the table can have a suspension that this node has not learned of. Any user's table can be altered to allow
+/// one.
+pub(in crate::requests) fn may_be_suspended(table: &Table) -> bool {
+    table.options.timestamps == Timestamps::Any || !table.id.is_internal()
 }
 
 /// The oldest cell timestamp that a bounded table accepts at this HLC timestamp.

@@ -13,7 +13,6 @@
 //! - An attempt sends the record to each replica at most once.
 //! - A relayed answer counts for the replica that it names, and only if that replica is in the sender's region.
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Instant, NodeId};
 
 use super::Write;
@@ -37,7 +36,7 @@ const ROUND_TRIPS_MIN: u64 = 2;
 /// Backlogs are compared in steps of this many requests, so that consecutive writes share a delegate and a batch.
 const BACKLOG_STEP: u64 = 64;
 
-/// The progress of a write in the other regions. Empty in a single region and at cluster level 1.
+/// The progress of a write in the other regions. Empty in a single region.
 #[derive(Default)]
 pub(in crate::requests) struct Delegations {
     /// The replicas that are reached through delegates.
@@ -104,7 +103,7 @@ impl<H: Host> Context<'_, H> {
         // Replicas are listed region by region.
         let is_one_region = nodes.first().map(|first| first.region) == nodes.last().map(|last| last.region);
         // After a move, the coordinator of a retry may be in a region without replicas.
-        if (is_one_region && write.replicas.contains(self.host.id())) || self.state.level() < Level::TWO {
+        if is_one_region && write.replicas.contains(self.host.id()) {
             return;
         }
 

@@ -5,7 +5,7 @@
 //! them without the column.
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::codec::row::view::{CellView, Part, RowView};
@@ -17,12 +17,7 @@ use crate::requests::operation::TableView;
 /// Whether replicas with this metadata refuse a coordinator's record.
 pub(in crate::requests) fn writes_dropped_column(state: &ClusterState, record: &CheckedRecord) -> bool {
     let Some(live) = state.live_columns(record.table()) else { return false };
-    // An earlier release would retry a refused Paxos commit or batch part forever. Below level 3, batch parts have no
-    // tag.
-    let is_plain = record.paxos_tag().is_none() && !record.is_batch_part();
-
-    state.level() >= (if is_plain { Level::THREE } else { Level::FOUR })
-        && matches!(record.kind(), RecordKind::Named(_))
+    matches!(record.kind(), RecordKind::Named(_))
         && record.mutation().is_ok_and(|mutation| has_other_column(mutation, &live))
 }
 

@@ -69,7 +69,6 @@ impl<H: Host> Context<'_, H> {
     ) -> Result<(Mutation, Vec<String>), Invalid> {
         let catch_up = self.host.catch_up();
         check_catch_up(catch_up, context, &changes)?;
-        changes::check_long_elements(self.state, context.table, &changes)?;
 
         let now_s = catch_up.wall_us(context.stamp).div_euclid(1_000_000);
         let mutation = changes::build(context, now_s, key, changes)?;

@@ -7,7 +7,6 @@
 //! - A write to a counter table is sent again only if it was certainly not applied.
 //! - Once any attempt had an unknown outcome, the request has one too (B011).
 
-use trefoil_meta::metadata::Level;
 use trefoil_meta::ring::Replicas;
 use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::{Instant, Invalid, NodeId, Stamp, Timestamp};
@@ -34,7 +33,7 @@ pub(in crate::requests) struct Forward<C: Callers> {
     pub(in crate::requests) node: NodeId,
     /// The remaining candidates, nearest last.
     others: Vec<NodeId>,
-    /// The placement version by which the candidates were chosen; 0 at cluster level 1.
+    /// The placement version by which the candidates were chosen.
     placement: u64,
     request: WriteRequest,
     writer: C::Writer,
@@ -119,7 +118,7 @@ impl<H: Host> Writes<'_, '_, H> {
         }
 
         let node = self.node.host.id();
-        let placement = if self.node.state.level() >= Level::TWO { route.replicas.placement } else { 0 };
+        let placement = route.replicas.placement;
         self.send_to_next(Box::new(Forward { node, others, placement, request, writer, effect: Effect::NotApplied }));
     }
 

@@ -81,8 +81,8 @@ impl Part {
     }
 
     /// Makes this write a part of a batch whose entry was acknowledged with the HLC timestamp `logged`.
-    pub(in crate::requests) fn after_entry(self, logged: Stamp, is_tagged: bool) -> Part {
-        Part { observed: logged, is_tagged, ..self }
+    pub(in crate::requests) fn after_entry(self, logged: Stamp) -> Part {
+        Part { observed: logged, is_tagged: true, ..self }
     }
 
     /// Marks this write as part of the replay of a batch from `logged_at`. Its age then counts from its replica's purge
@@ -356,7 +356,7 @@ mod tests {
             Entry::from(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
             Entry::PurgeRuleConfirmed { node: NodeId(1), epoch: Epoch::default(), at: Stamp(10_000 * SECOND) },
         ];
-        let first = birth_at(&birth, Level::THREE).unwrap();
+        let first = birth_at(&birth, Level::NEWEST).unwrap();
         let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
         TableView::of(&Arc::new(state), TABLE).unwrap()
     }

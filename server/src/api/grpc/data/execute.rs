@@ -10,7 +10,6 @@ use trefoil_convert::level;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::syntax::BatchKind;
 use trefoil_cql::{Error, ErrorKind, Result};
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Stamp, Timestamp};
 use trefoil_proto::v1::statement_batch;
 use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
@@ -55,8 +54,6 @@ impl Executor {
         let statement = &prepared.statement;
         let routing_variable = statement.partition_key_indexes.first().map(|at| &statement.variables[usize::from(*at)]);
 
-        // A retry may reach any node, and those of earlier releases ignore the request ID.
-        let all_use_ids = self.dispatcher.shared().cluster.load().level() >= Level::FOUR;
         Ok(v1::PrepareResponse {
             id: Bytes::copy_from_slice(&prepared.id),
             variables: encode_columns(&statement.variables),
@@ -65,7 +62,7 @@ impl Executor {
             partition_key_indexes: statement.partition_key_indexes.iter().map(|at| u32::from(*at)).collect(),
             keyspace: routing_variable.map(|variable| variable.keyspace.to_string()).unwrap_or_default(),
             idempotent: statement.is_idempotent,
-            idempotent_with_request_id: statement.is_idempotent || (all_use_ids && statement.is_idempotent_with_id()),
+            idempotent_with_request_id: statement.is_idempotent || statement.is_idempotent_with_id(),
             read_only: statement.is_read_only(),
         })
     }
@@ -83,10 +80,8 @@ impl Executor {
         let mut warnings = Vec::new();
         reply.traceparent = TraceParent::parse(&request.traceparent);
         if request.trace {
-            match self.dispatcher.begin_trace("Execute CQL3 query over gRPC") {
-                Ok(recording) => reply.recording.insert(recording).set_parent(reply.traceparent),
-                Err(error) => return reply.fail(error.into()),
-            }
+            let recording = self.dispatcher.begin_trace("Execute CQL3 query over gRPC");
+            reply.recording.insert(recording).set_parent(reply.traceparent);
         }
 
         let bound = match self.bind(request, bytes, &mut reply, &mut warnings).await {

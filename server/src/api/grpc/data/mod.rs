@@ -54,8 +54,7 @@ pub(super) struct DataService(pub(super) CqlService);
 impl DataService {
     /// Starts operations that arrived together.
     fn begin(&self, call: &Arc<Call>, operations: impl IntoIterator<Item = Incoming>) {
-        // Below cluster level 3, the option `trace` asks only for the cost of a read.
-        let begin_trace = || self.0.dispatcher(call.clone()).begin_trace("Data request over gRPC").ok();
+        let begin_trace = || Some(self.0.dispatcher(call.clone()).begin_trace("Data request over gRPC"));
         self.0.lane.begin_operations(&call.sender(), account(&self.0.lane, call), &begin_trace, operations);
     }
 

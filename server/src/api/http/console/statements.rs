@@ -81,7 +81,7 @@ async fn run(backend: Backend, call: Arc<Call>, query: Query) -> Result<v1::Exec
     let bound = bind(&mut dispatcher, &query, &mut warnings).await?;
 
     // Only a statement that was accepted is traced.
-    let recording = query.trace.then(|| dispatcher.begin_trace(TRACED_REQUEST)).transpose()?;
+    let recording = query.trace.then(|| dispatcher.begin_trace(TRACED_REQUEST));
     if let Some(recording) = &recording {
         let level = Consistency::from_name(&query.consistency).map(consistency::number);
         dispatcher.describe_trace(recording, &[(&b""[..], query.text.as_str())], level);

@@ -18,8 +18,8 @@ use futures_util::stream::{self, BoxStream};
 use tonic::Status;
 use trefoil_cluster::repair::job::Progress;
 use trefoil_meta::metadata::{
-    Applied, ClusterState, Entry, Level, REPAIR_HISTORY_MAX, RepairChange, RepairJob, RepairMode, RepairSchedule,
-    RepairScope, RepairSpec, RepairState,
+    Applied, ClusterState, Entry, REPAIR_HISTORY_MAX, RepairChange, RepairJob, RepairMode, RepairSchedule, RepairScope,
+    RepairSpec, RepairState,
 };
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -174,7 +174,7 @@ impl RepairAdmin {
             next_at_us: state.repairs().next_scheduled_repair().map(|next| next.0),
             window_s: state.audit_window_s(),
             cycle_nights: state.repairs().audit_cycle_nights(),
-            incremental: (state.level() >= Level::SIX).then(|| state.repairs().allows_nightly_incremental()),
+            incremental: Some(state.repairs().allows_nightly_incremental()),
         }
     }
 
@@ -184,11 +184,8 @@ impl RepairAdmin {
     ) -> Result<v1::RepairSchedule, Status> {
         let old = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?.repairs().schedule();
 
-        // The switch is an entry of its own. It is checked first and proposed last, so that a refusal changes nothing.
+        // The switch is an entry of its own. It is proposed last, so that a refused schedule changes nothing.
         let switch = request.incremental.map(|enabled| RepairChange::NightlyIncremental { enabled });
-        if let Some(switch) = &switch {
-            self.require_level_of(switch)?;
-        }
 
         let schedule = RepairSchedule {
             enabled: request.enabled.unwrap_or(old.enabled),
@@ -208,23 +205,8 @@ impl RepairAdmin {
         Ok(self.repair_schedule())
     }
 
-    fn require_level_of(&self, change: &RepairChange) -> Result<(), Status> {
-        let (level, feature) = match change {
-            RepairChange::ScheduleWithWindow { .. } => (Level::THREE, "the window of the nightly audit"),
-            RepairChange::StartIncremental { .. } => (Level::FIVE, "incremental audits"),
-            RepairChange::NightlyIncremental { .. } => (Level::SIX, "the switch of the nightly incremental audit"),
-            _ => (Level::TWO, "repair jobs"),
-        };
-
-        let state = self.cluster.log.state();
-        let refused = state.require_level(level, feature);
-        refused.map_err(|refusal| failure(refusal.into(), Default::default(), &state).into_status())
-    }
-
     /// Proposes a change, and returns its effect and the state after it.
     async fn change_repairs(&self, change: RepairChange) -> Result<(Applied, Arc<ClusterState>), Status> {
-        self.require_level_of(&change)?;
-
         let failed = |error| failure(error, Default::default(), &self.cluster.log.state()).into_status();
         let proposed = self.cluster.log.propose(Entry::Repair(change), PROPOSE_TIMEOUT).await.map_err(failed)?;
         applied_everywhere(&self.cluster, proposed.epoch, APPLY_TIMEOUT).await;

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
 use trefoil_cluster::repair::{Demand, Failure, Waiting};
-use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
+use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Loss, LossCause};
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_proto::v1;
 
@@ -45,7 +45,7 @@ impl RebuildAdmin {
 
         let nodes = named_nodes(&self.cluster, nodes)?;
         let call = v1::RebuildCall { action, keyspace };
-        if call.action() == v1::RebuildAction::AcceptLoss && self.cluster.state().level() >= Level::FIVE {
+        if call.action() == v1::RebuildAction::AcceptLoss {
             self.record_acceptance(&nodes, &call.keyspace).await.map_err(v1::Error::into_status)?;
         }
         Ok(v1::RebuildResponse { nodes: self.rebuild_on(&nodes, call).await })

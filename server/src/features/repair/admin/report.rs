@@ -2,15 +2,12 @@
 
 use trefoil_cluster::repair::job::Progress;
 use trefoil_meta::metadata::{
-    ClusterState, Level, RepairCounts, RepairExtent, RepairFinding, RepairJob, RepairMode, RepairScope, RepairState,
+    ClusterState, RepairCounts, RepairExtent, RepairFinding, RepairJob, RepairMode, RepairScope, RepairState,
 };
 use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
 const UNRECORDED: &str = "this result is provisional: the metadata log cannot record it, probably for lack of a quorum";
-
-const BELOW_LEVEL_6: &str = "below cluster level 6, an incremental audit compares all rows; only nodes that run \
-                             release 0.1.2 leave out older ones";
 
 /// Converts a job to its message. `progress` is used only while the job is open.
 pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Progress, now: Stamp) -> v1::RepairJob {
@@ -123,7 +120,6 @@ fn caveat(state: &ClusterState, job: &RepairJob, vnodes_deferred: u64) -> &'stat
     match (state.repairs().is_incremental(job.id), vnodes_deferred > 0) {
         (false, false) => "",
         (false, true) => "this result covers only the vnodes that fit into the window of the nightly audit",
-        (true, _) if state.level() < Level::SIX => BELOW_LEVEL_6,
         (true, false) => "this result covers only the rows written since each vnode's last proof",
         (true, true) => {
             "this result covers only the vnodes that fit into the window of the nightly audit, and in those only the \
@@ -132,7 +128,7 @@ fn caveat(state: &ClusterState, job: &RepairJob, vnodes_deferred: u64) -> &'stat
     }
 }
 
-/// Whether the driver has cancelled a nightly incremental audit for the cluster's level. It then records a finding, but
+/// Whether a driver below level 6 has cancelled a nightly incremental audit. The stored job then has a finding, but
 /// no table and no extent.
 fn is_skipped(state: &ClusterState, job: &RepairJob) -> bool {
     let is_cancelled = job.scheduled && job.state == RepairState::Cancelled && state.repairs().is_incremental(job.id);

@@ -1,5 +1,4 @@
-//! Repairs a whole vnode from a peer: for a restore, and below cluster level 3 if no commit log has the missing
-//! mutations.
+//! Repairs a whole vnode from a peer, for a restore.
 //!
 //! ```text
 //!   take the peer's received set and earlier reconciled watermark ─► refuse if tombstones were purged since then

@@ -44,7 +44,7 @@ pub(super) async fn copy(cluster: &Cluster, slice: Slice, copying: &mut Copying)
         let _room = throttle.reserve().await;
         copying.observe_reconciled(replication.exchange.lock().reconciled(slice));
 
-        let round = copying.page_round(&nodes, cluster.state().level());
+        let round = copying.page_round(&nodes);
         let pages = read_pages(cluster, round, &command, copying.is_fill()).await?;
         if let Step::Write(lacking) = copying.read(pages)? {
             write(cluster, slice, copying, lacking).await?;

@@ -58,10 +58,6 @@ pub(super) enum RebuildError {
     #[error(transparent)]
     Store(#[from] trefoil_model::Error),
 
-    #[error("SSTables of these vnodes are being compacted or were just quarantined, or the commit log is busy")]
-    FilesBusy,
-    #[error("cannot snapshot and remove the remaining local data: {0}")]
-    Clear(trefoil_model::Error),
     #[error("cannot add the copied files: {0}")]
     Commit(trefoil_model::Error),
 
@@ -69,8 +65,6 @@ pub(super) enum RebuildError {
     Seed(#[from] SeedError),
     #[error(transparent)]
     Stream(#[from] Setback),
-    #[error(transparent)]
-    Copy(#[from] CopyError),
 }
 
 /// Why the learners of a new region are not loaded from the backup yet. A later attempt may succeed.

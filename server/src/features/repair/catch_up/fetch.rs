@@ -10,13 +10,11 @@ use prost::Message;
 use tokio::task::{Id, JoinSet};
 use trefoil_cluster::repair::stream::error::FillError;
 use trefoil_cluster::repair::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
-use trefoil_meta::metadata::Level;
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
-use super::compare::compare;
 use super::copy::{ask, count_import};
 use super::error::CopyError;
 use super::fill::fill_differences;
@@ -170,13 +168,7 @@ async fn fill(
 ) -> Result<FetchOutcome, CopyError> {
     let keyspace = cluster.keyspace_name(slice.0);
     let vnode = slice.1.0;
-    let is_by_pages = cluster.state().level() < Level::THREE;
-    let filled = match is_by_pages {
-        true => compare(cluster, slice, node).await,
-        false => fill_differences(cluster, slice, node, accepts_ties).await,
-    };
-
-    if let Err(error) = filled {
+    if let Err(error) = fill_differences(cluster, slice, node, accepts_ties).await {
         let reason = error.to_string();
         tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying");
         note_failure(cluster, node, slice, &reason);
@@ -195,9 +187,6 @@ fn note_failure(cluster: &Cluster, node: NodeId, slice: Slice, reason: &str) {
 }
 
 async fn imports_of(cluster: &Cluster, node: NodeId) -> Option<u64> {
-    if cluster.state().level() < Level::TWO {
-        return None;
-    }
     let answer = ask(cluster, node, Call::Progress(v1::AskImports {}), None).await.ok()?;
     v1::Imports::decode(answer).ok().map(|imports| imports.answers)
 }

@@ -1,4 +1,4 @@
-//! Runs a [`Fill`], the repair of a vnode whose missing mutations are in no commit log, from cluster level 3 on.
+//! Runs a [`Fill`], the repair of a vnode whose missing mutations are in no commit log.
 //!
 //! Only messages are charged against a throughput limit. It is the limit of rebuilds, which would move more.
 

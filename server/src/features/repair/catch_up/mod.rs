@@ -4,12 +4,12 @@
 //! ```text
 //!   fetch     missing mutations, by ID, from a peer's commit log
 //!   fill      the rows that differ, if no commit log has them
-//!   compare   the same by whole pages, below cluster level 3 and for restores
+//!   compare   the same by whole pages, for restores
 //!   rebuild   a vnode that this node lost, or that is new here
-//!   stream    the block transfer of rebuilds and moves, from cluster level 2 on
+//!   stream    the block transfer of rebuilds and moves
 //!   seed      the learners of a new region, from the backup bucket
 //!   purging   suspended for backdated writes, and resumed once the replicas are merged
-//!   copy      the page transfer that compare, rebuild and purging share
+//!   copy      the page transfer that compare and purging share
 //! ```
 //!
 //! It runs on one thread, at a lower priority than the lanes. Its state is in [`crate::replication`].

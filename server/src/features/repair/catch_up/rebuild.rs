@@ -5,34 +5,27 @@
 //!   a file is quarantined, or the handshake shows a loss
 //!     ─► the vnodes are no longer read, reported or written here                          Store::withdraw
 //!     ─► the metadata log raises their placement version                                  Entry::Withdrawn
-//!     ─► cluster level 2: blocks from one source, in batches                              stream.rs
-//!        cluster level 1: remaining data is removed; pages of all sources are merged      copy.rs
+//!     ─► blocks are copied from one source, in batches                                    stream.rs
 //! ```
 //!
 //! [`trefoil_cluster::repair`] decides which sources suffice, and what is read and written in which order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::task::JoinHandle;
 use trefoil_cluster::repair::stream::{Limits, Task};
-use trefoil_cluster::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources};
+use trefoil_cluster::repair::{COPIES_MAX, Demand};
 use trefoil_cluster::topology::withdrawal::{Copies, Withdrawal};
-use trefoil_meta::metadata::Level;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, KeyspaceId, NodeId, Table, Vnode};
-use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
-use trefoil_storage::store::Cleared;
 use uuid::Uuid;
 
 use super::compare::ask_received;
-use super::copy::{copy, ground};
-use super::error::{CopyError, RebuildError};
+use super::error::RebuildError;
 use super::seed::seed;
 use super::stream::receive;
 use crate::clock;
@@ -201,131 +194,22 @@ async fn rebuild_keyspace(
 ) -> Result<(), RebuildError> {
     let replication = cluster.shared.replication.clone();
     let state = cluster.shared.cluster.load_full();
-    let failed = |vnodes: &BTreeSet<Vnode>, error: RebuildError| {
-        replication.rebuild_failed(vnodes.iter().map(|vnode| (keyspace, *vnode)), &error);
-        error
-    };
-
     let under_restore =
         |table: &&Arc<Table>| table.keyspace == keyspace && state.loads().restore_of(table.id).is_some();
     if let Some(table) = state.tables().find(|table| under_restore(table)) {
-        return Err(failed(&vnodes, RebuildError::Restoring(table.name.clone())));
+        let error = RebuildError::Restoring(table.name.clone());
+        replication.rebuild_failed(vnodes.iter().map(|vnode| (keyspace, *vnode)), &error);
+        return Err(error);
     }
     if state.keyspace(keyspace).is_none() {
         // The keyspace was dropped, so nothing reads it and its tables are being removed.
         return Ok(());
     }
 
-    if state.level() >= Level::TWO {
-        let vnodes = seed(cluster, keyspace, vnodes, quarantined).await?;
-        let vnodes =
-            vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect_map();
-        let quarantined = quarantined.clone();
-        let now_us = cluster.shared.replica.trusted_clock().latest_us();
-        return receive(cluster, Task { keyspace, vnodes, quarantined, now_us, limits: Limits::default() }).await;
-    }
-
-    // The remaining local data of a vnode is kept until enough sources are available.
-    let mut ready: BTreeSet<Vnode> = BTreeSet::new();
-    let mut last_error = None;
-    let grounds: Vec<(Vnode, Ground)> =
-        vnodes.into_iter().filter_map(|vnode| Some((vnode, ground(&state, (keyspace, vnode))?))).collect();
-    let ask =
-        |(vnode, ground): (Vnode, Ground)| async move { (vnode, sources(cluster, (keyspace, vnode), &ground).await) };
-    let mut asked = stream::iter(grounds).map(ask).buffer_unordered(COPIES_MAX);
-    while let Some((vnode, sources)) = asked.next().await {
-        match sources {
-            Ok(_) => {
-                ready.insert(vnode);
-            }
-            Err(obstacle) => {
-                replication.losses.lock().hindered((keyspace, vnode), &obstacle);
-                last_error = Some(RebuildError::Copy(obstacle.into()));
-            }
-        }
-    }
-
-    if !ready.is_empty() {
-        clear(cluster, keyspace, &ready, quarantined).await.map_err(|error| failed(&ready, error))?;
-    }
-
-    let copy = |vnode: Vnode| async move { (vnode, rebuild(cluster, (keyspace, vnode)).await) };
-    let mut copies = stream::iter(ready).map(copy).buffer_unordered(COPIES_MAX);
-    while let Some((vnode, rebuilt)) = copies.next().await {
-        if let Err(error) = rebuilt {
-            last_error = Some(failed(&BTreeSet::from([vnode]), error.into()));
-        }
-    }
-
-    last_error.map_or(Ok(()), Err)
-}
-
-/// Removes the remaining data of vnodes that await a rebuild from this node's files, after a snapshot.
-async fn clear(
-    cluster: &Cluster,
-    keyspace: KeyspaceId,
-    vnodes: &BTreeSet<Vnode>,
-    quarantined: &BTreeSet<Uuid>,
-) -> Result<(), RebuildError> {
-    let store = cluster.shared.replica.store().clone();
-    let vnodes = vnodes.clone();
+    let vnodes = seed(cluster, keyspace, vnodes, quarantined).await?;
+    let vnodes =
+        vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect_map();
     let quarantined = quarantined.clone();
     let now_us = cluster.shared.replica.trusted_clock().latest_us();
-    let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
-    match off_runtime(clear).await.ok_or(RebuildError::Aborted)? {
-        Ok(Cleared::Whole) => Ok(()),
-        Ok(Cleared::NotYet) => Err(RebuildError::FilesBusy),
-        Err(error) => Err(RebuildError::Clear(error)),
-    }
-}
-
-/// Asks the other replicas what they hold of a keyspace vnode, and returns the sources from which it can be rebuilt.
-async fn sources(cluster: &Cluster, slice: Slice, ground: &Ground) -> Result<Sources, Obstacle> {
-    let alive = &cluster.shared.peers.alive().clone();
-    let ask = |node: NodeId| async move {
-        let found = match alive.contains(&node) {
-            true => ask_received(cluster, node, slice).await,
-            false => Err(CopyError::PeerDown),
-        };
-        (node, found.map_err(|error| error.to_string()))
-    };
-    let others = ground.replicas.nodes.iter().map(|replica| replica.node);
-    let found = join_all(others.filter(|node| *node != cluster.shared.identity.node).map(ask)).await;
-
-    let replication = &cluster.shared.replication;
-    let (demand, reconciled) = (replication.losses.lock().demand(slice), replication.exchange.lock().reconciled(slice));
-    Sources::to_rebuild(&ground.replicas, demand, reconciled, found)
-}
-
-/// Rebuilds one keyspace vnode: all data of the sources is logged here, and each source is sent the data that it lacks.
-async fn rebuild(cluster: &Cluster, slice: Slice) -> Result<(), CopyError> {
-    let replication = cluster.shared.replication.clone();
-    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or(CopyError::KeyspaceDropped);
-    let ground = present()?;
-    let from = sources(cluster, slice, &ground).await?;
-
-    let range = cluster.shared.identity.vnode_bits.range(slice.1);
-    let mut copying = Copying::rebuild(cluster.shared.identity.node, ground, range, from);
-    copy(cluster, slice, &mut copying).await?;
-
-    // The replicas, the tables and the set of sources must still be the same as before the copy.
-    let ground = present()?;
-    let after = sources(cluster, slice, &ground).await?;
-    let (told, purged) = copying.rebuilt(&ground, &after)?;
-    let done = off_runtime(move || replication.rebuilt(slice, told, purged)).await;
-    done.ok_or(CopyError::Aborted)??;
-
-    cluster.shared.replication.counts.rebuilt.fetch_add(1, Ordering::Relaxed);
-    let keyspace = cluster.keyspace_name(slice.0);
-    let vnode = slice.1.0;
-    match cluster.shared.replication.losses.lock().rebuilt(slice) {
-        Demand::Quorum => tracing::info!(keyspace, vnode, "a vnode was rebuilt from the other replicas"),
-        Demand::WhatIsLeft => tracing::warn!(
-            keyspace,
-            vnode,
-            "a vnode was rebuilt from the remaining replicas after its loss was accepted; writes that only \
-             the lost replicas had are gone"
-        ),
-    }
-    Ok(())
+    receive(cluster, Task { keyspace, vnodes, quarantined, now_us, limits: Limits::default() }).await
 }

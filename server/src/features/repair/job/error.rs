@@ -20,8 +20,6 @@ pub(crate) enum Refusal {
     NotTakenUp,
     #[error("it does not regard node {} as the driver", .0.0)]
     OtherDriver(NodeId),
-    #[error("the nightly incremental audit needs cluster level 6; see `trefoil upgrade status`")]
-    NeedsLevelSix,
     #[error("cannot sync the commit log: {0}")]
     Sync(trefoil_model::Error),
     #[error("the task was aborted, or the disk does not respond")]

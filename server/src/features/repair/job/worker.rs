@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use trefoil_cluster::repair::job::{Answer, Batch, Confirmation, driver_of};
 use trefoil_cluster::repair::outcome::AuditTask;
-use trefoil_meta::metadata::{Level, RepairJob};
+use trefoil_meta::metadata::RepairJob;
 use trefoil_model::NodeId;
 
 use super::Repairs;
@@ -68,12 +68,6 @@ impl Worker {
         driver: NodeId,
         batch: Batch,
     ) -> Result<Answer, Refusal> {
-        // Only a driver of version 0.1.2 asks for this. It knows no window here, and this node would read all rows.
-        let state = self.cluster.state();
-        if job.scheduled && state.repairs().is_incremental(job.id) && state.level() < Level::SIX {
-            return Err(Refusal::NeedsLevelSix);
-        }
-
         let mut task = JoinSet::new();
         task.spawn_on(self.clone().run_batch(job.clone(), batch), &self.background);
         loop {

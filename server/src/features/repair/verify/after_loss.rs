@@ -8,8 +8,7 @@
 //!
 //! A read repair copies a mutation without its ID. If the only holder of that ID then loses its data, or leaves because
 //! a move returns from Joint, equal received sets no longer prove equal data ([`ClusterState::names_tell`]). Until the
-//! comparison, the vnode neither moves nor purges tombstones, and a restore reads all its copies. At cluster level 1 the
-//! comparison heals nothing, and purging does not wait for it.
+//! comparison, the vnode neither moves nor purges tombstones, and a restore reads all its copies.
 //!
 //! One node runs it, batch by batch, and records its progress in the metadata. Nothing else is stored.
 

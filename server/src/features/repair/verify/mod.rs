@@ -1,19 +1,14 @@
 //! Checks whether all replicas of a table hold the same data, by dry runs of the audit.
-//!
-//! At cluster level 1, where other nodes may not know the audit's calls, `level_one` compares vnode by vnode instead.
 
 mod after_loss;
-mod digests;
-mod level_one;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
-use tokio::sync::Semaphore;
 use tonic::Status;
 use trefoil_cluster::repair::outcome::{AuditTask, Finding, NamedPartition, Unproven};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Table, Vnode};
 use trefoil_proto::convert::value;
@@ -42,8 +37,6 @@ const NAMED_MAX: usize = 10_000;
 pub(crate) struct Verifier {
     cluster: Arc<Cluster>,
     auditor: Arc<Auditor>,
-    /// Lets one digest scan of level 1 run at a time.
-    digesting: Arc<Semaphore>,
 }
 
 /// A table that is being compared.
@@ -66,7 +59,7 @@ struct Found {
 
 impl Verifier {
     pub(crate) fn new(cluster: Arc<Cluster>, auditor: Arc<Auditor>) -> Verifier {
-        Verifier { cluster, auditor, digesting: Arc::new(Semaphore::new(1)) }
+        Verifier { cluster, auditor }
     }
 
     /// Compares all replicas of a table, with one message per vnode.
@@ -95,11 +88,11 @@ impl Verifier {
     }
 
     /// The vnodes of a batch in which the replicas are not proven to hold the same data in every table of the keyspace,
-    /// each with the reason if there is one. From cluster level 2 on, differences are healed.
+    /// each with the reason if there is one. Differences are healed.
     async fn unproven_vnodes(
-        self: &Arc<Self>,
-        state: &Arc<ClusterState>,
-        keyspace: &Arc<Keyspace>,
+        &self,
+        state: &ClusterState,
+        keyspace: &Keyspace,
         batch: &[Vnode],
     ) -> BTreeMap<Vnode, Option<Unproven>> {
         let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
@@ -107,24 +100,13 @@ impl Verifier {
             return batch.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
         }
 
-        if state.level() >= Level::TWO {
-            let task = AuditTask { heal: true, ..dry_run(keyspace, &tables, batch.to_vec()) };
-            let findings = self.auditor.audit(task).await.findings.into_iter().filter(|finding| !finding.is_proven());
-            return findings.map(|finding| (finding.vnode, finding.unproven)).collect_map();
-        }
-
-        for table in tables {
-            let verified = Verified { verifier: self.clone(), state: state.clone(), keyspace: keyspace.clone(), table };
-            let found = verified.compare_digests(batch[0]).await;
-            if found.differing > 0 || !found.missing.is_empty() {
-                return BTreeMap::from([(batch[0], None)]);
-            }
-        }
-        BTreeMap::new()
+        let task = AuditTask { heal: true, ..dry_run(keyspace, &tables, batch.to_vec()) };
+        let findings = self.auditor.audit(task).await.findings.into_iter().filter(|finding| !finding.is_proven());
+        findings.map(|finding| (finding.vnode, finding.unproven)).collect_map()
     }
 }
 
-/// Groups vnodes by their replicas into batches of at most `size`. At level 1, each vnode is a batch of its own.
+/// Groups vnodes by their replicas into batches of at most `size`.
 fn batches(
     state: &ClusterState,
     keyspace: &Keyspace,
@@ -136,8 +118,7 @@ fn batches(
         let replicas = state.compared_replicas(keyspace, vnode);
         groups.entry(replicas.nodes.iter().map(|replica| replica.node).collect()).or_default().push(vnode);
     }
-    let size = if state.level() >= Level::TWO { size.max(1) } else { 1 };
-    groups.values().flat_map(|group| group.chunks(size)).map(<[Vnode]>::to_vec).collect()
+    groups.values().flat_map(|group| group.chunks(size.max(1))).map(<[Vnode]>::to_vec).collect()
 }
 
 fn dry_run(keyspace: &Keyspace, tables: &[Arc<Table>], vnodes: Vec<Vnode>) -> AuditTask {
@@ -147,9 +128,6 @@ fn dry_run(keyspace: &Keyspace, tables: &[Arc<Table>], vnodes: Vec<Vnode>) -> Au
 
 impl Verified {
     async fn compare(&self, batch: Vec<Vnode>) -> Vec<Found> {
-        if self.state.level() < Level::TWO {
-            return vec![self.compare_digests(batch[0]).await];
-        }
         let task = dry_run(&self.keyspace, std::slice::from_ref(&self.table), batch);
         let outcome = self.verifier.auditor.audit_naming(task, NAMED_MAX).await;
 

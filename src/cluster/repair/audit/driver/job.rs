@@ -1,6 +1,5 @@
 //! The steps that an audit takes only as a batch of a repair job: selecting changed rows, and recording proofs.
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::Stamp;
 
 use super::{Audit, Stage};
@@ -13,13 +12,11 @@ use crate::repair::extent::Extent;
 
 impl Audit {
     /// Makes this a batch of a repair job, whose proofs the replicas record. An incremental one compares only the rows
-    /// that have changed since those proofs. Below cluster level 6 this has no effect, so all rows are compared.
+    /// that have changed since those proofs.
     #[must_use]
     pub fn for_job(mut self, job: u64, started_at: Stamp, is_incremental: bool) -> Audit {
-        if self.state.level() >= Level::SIX {
-            self.job = Some(JobTerms { job, started_at, is_incremental });
-            self.pages = is_incremental.then(Pages::new);
-        }
+        self.job = Some(JobTerms { job, started_at, is_incremental });
+        self.pages = is_incremental.then(Pages::new);
         self
     }
 

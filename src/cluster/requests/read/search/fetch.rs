@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Instant, NodeId, PartitionKey, ReadCost, Slice, Stamp, Target, TokenRange};
 
 use super::batch::{Part, PartResult};
@@ -97,7 +96,7 @@ impl<H: Host> Searches<'_, '_, H> {
             return self.read_singly(reads, options);
         };
         // Reads from a bucket are too slow to run one after another.
-        if table.state.level() < Level::FOUR || table.state.loads().is_hydrating(table.table.id) {
+        if table.state.loads().is_hydrating(table.table.id) {
             return self.read_singly(reads, options);
         }
 

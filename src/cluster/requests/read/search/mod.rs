@@ -34,7 +34,6 @@ mod view;
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::{Direction, Instant, Target};
 
 use super::memory::{Allowance, ReadMemory};
@@ -135,8 +134,7 @@ fn allowance_of<C: Callers>(reader: &Receiver<C>, host: &impl Host<Callers = C>)
 /// Where a search for `request` starts; `None` if only a plain read can serve it.
 fn start_of(request: &ReadRequest) -> Option<Position> {
     let ([ReadTarget { target, .. }], paging) = (&request.targets[..], request.paging.as_deref()) else { return None };
-    let is_searchable = request.table.state.level() >= Level::THREE
-        && request.direction == Direction::Forward
+    let is_searchable = request.direction == Direction::Forward
         && request.limit.is_none()
         && request.per_partition_limit.is_none()
         && paging.is_none_or(|paging| paging.target == 0 && paging.rows_left.is_none());

@@ -13,7 +13,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_meta::metadata::Level;
 use trefoil_model::{ColumnId, Slice};
 use trefoil_storage::index::{Candidate, Near, Rank, Ranked, ShortlistBuilder, Test};
 
@@ -69,7 +68,7 @@ impl Nearest {
 
         let table = &request.table.table;
         let has_codes = table.options.indexes.iter().any(|it| it.column == predicate.column && it.has_codes(table));
-        if !has_codes || request.paging.is_some() || request.table.state.level() < Level::FOUR {
+        if !has_codes || request.paging.is_some() {
             return None;
         }
 

@@ -1,7 +1,6 @@
 //! Nominates keys: from an index, or from the merged rows where its entries are close together and mostly stale.
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_model::{ClusteringKey, Error, PageEnd, ReadCommand, ReadCost, Result};
 use trefoil_storage::index::{Candidate, ColumnReader, HEADER, KeyRef, NominateCommand, ShortlistBuilder};
 use trefoil_storage::store::{Access, Store};
@@ -83,8 +82,7 @@ impl SearchJob {
         let tested = cost.rows;
         let has_many = found.candidates.len() >= PROBE_ROWS as usize;
         let has_misses = tested >= MISSES_MIN + 4 * found.candidates.len() as u64;
-        // The short answers of an older replica would have this one scan the same rows again and again.
-        let may_scan = || self.level >= Level::FOUR && !self.reads().any(|read| store.needs_base(&read));
+        let may_scan = || !self.reads().any(|read| store.needs_base(&read));
         let column = ColumnReader::of(&self.matcher.table, command.predicate.column);
         let Some(column) = column.filter(|_| has_many || (has_misses && may_scan())) else { return Ok(found) };
 

@@ -272,18 +272,15 @@ impl<H: Host> Context<'_, H> {
         let has_vector = command.predicates.first().is_some_and(|first| matches!(first.test, Test::Near(_)));
         let ascend = |slices: &[Slice]| slices.is_sorted_by(|left, right| left.end <= right.start);
 
-        let level = self.state.level();
         let is_allowed = match &command.method {
-            Method::Nominate | Method::Filter { .. } | Method::View { .. } => level >= Level::THREE,
-            _ if level < Level::FOUR => false,
+            Method::Nominate | Method::Filter { .. } | Method::View { .. } | Method::LiveView { .. } => true,
             Method::Nearest => has_vector,
-            Method::LiveView { .. } => true,
             Method::Fetch { keys, .. } => {
                 keys.len() <= FETCH_READS_MAX && keys.iter().all(|(key, rows)| is_covered(key) && ascend(rows))
             }
         };
 
-        let may_narrow = level >= Level::FIVE && matches!(command.method, Method::Filter { .. });
+        let may_narrow = matches!(command.method, Method::Filter { .. });
         let is_valid = is_allowed
             && (may_narrow || command.narrowing == Narrowing::default())
             && command.narrowing.rows_per_partition != Some(0)
@@ -304,11 +301,12 @@ impl<H: Host> Context<'_, H> {
         let (matcher, needed) = match checked {
             Ok(checked) if is_valid => checked,
             Ok(_) => {
-                return malformed("a search has an invalid range or limit, or is above the cluster level".to_owned());
+                return malformed("a search has an invalid range or limit".to_owned());
             }
             Err(error) => return malformed(error.to_string()),
         };
 
+        let level = self.state.level();
         Some(match self.host.search(id, Arc::new(SearchJob { command, matcher, needed, bits, level }), deadline)? {
             Ok((page, cost)) => Reply::Page(page, cost, None),
             Err((reason, text)) => Reply::Failed(reason, text),

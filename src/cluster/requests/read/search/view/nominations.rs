@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_meta::metadata::Level;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::{Instant, NodeId, Target, Token, TokenRange};
 use trefoil_storage::index::{RowKey, ViewRange, ViewTerms, base_token};
@@ -189,7 +188,7 @@ impl<H: Host> Searches<'_, '_, H> {
                 range.skip_term(end);
             }
             let hash = read.source.keys.hash;
-            let wants_live = read.staleness > read.staleness_max && read.request.table.state.level() >= Level::FOUR;
+            let wants_live = read.staleness > read.staleness_max;
             let command = SearchCommand {
                 narrowing: Narrowing::default(),
                 table: read.request.table.table.id,
