@@ -1,9 +1,9 @@
-//! Checks the structure of the sources: which module may import which, that the core does no I/O, and the sizes of
-//! files.
+//! Checks the structure of the sources: which crate or module may import which, that the core does no I/O, and the sizes
+//! of files.
 //!
 //! Rust allows import cycles within a crate, and no part of a cycle can be read, tested or simulated alone. The tables
-//! here (the core) and in `layering/layers.rs` (the server and the client) forbid them. Changing a table is a design
-//! change: give its reason here and update `docs/architecture.md` in the same commit.
+//! here (the crates, and the modules of the core) and in `layering/layers.rs` (the server and the client) forbid them.
+//! Changing a table is a design change: give its reason here and update `docs/architecture.md` in the same commit.
 //!
 //! `cargo test --test layering -- --nocapture` prints the sizes.
 
@@ -23,145 +23,92 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use imports::paths;
 use sources::{Source, read, relative, root, sources, walk, without_tests};
 
-/// Each module of the core, the modules that it may import, and why. `Error`, `Result`, `Class` and `Corrupt` are
-/// open to all.
-const ARROWS: &[(&str, &[&str], &str)] = &[
-    ("model", &[], "the data model; every other module uses it"),
-    ("vfs", &[], "the file system interface is independent of the data model"),
-    ("error", &["model"], "errors name a table or a schema version"),
-    ("codec", &["model"], "encodes the model"),
-    ("received", &["model", "codec"], "sets of mutation IDs, and their encoding"),
-    ("cql", &["model"], "parses DDL into schema changes"),
-    ("index", &["model", "codec"], "predicates, and the commands that carry them to replicas"),
-    ("memtable", &["model", "codec", "index"], "sorted rows in memory, and their index terms"),
-    ("commitlog", &["model", "codec", "vfs", "received"], "the footer of a sealed segment lists its mutation IDs"),
-    ("sstable", &["model", "codec", "vfs"], "sorted rows in a file"),
-    ("compaction", &["model", "codec", "sstable"], "selects and merges SSTables without decoding rows"),
-    (
-        "store",
-        &["model", "codec", "vfs", "memtable", "commitlog", "sstable", "compaction", "received", "snapshot", "index"],
-        "one node's data: combines the commit log, memtables and SSTables",
-    ),
-    ("ring", &["model"], "maps tokens to owners"),
-    ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
-    ("overload", &["model", "metadata"], "enforces the traffic limits; requests are opaque here"),
+/// Each package's folder, the folder of its sources, and the packages that it may depend on, without `trefoil-`.
+#[rustfmt::skip]
+const PACKAGES: &[(&str, &str, &[&str])] = &[
+    ("src/model", "src/model", &[]),
+    ("src/storage", "src/storage", &["model"]),
+    ("src/meta", "src/meta", &["model"]),
+    ("src/cluster", "src/cluster", &["model", "storage", "meta"]),
+    ("src/backup", "src/backup", &["model", "storage", "meta", "cluster"]),
+    ("src/certs", "src/certs", &[]),
+    ("src/charts", "src/charts", &[]),
+    ("src/commit", "src/commit", &[]),
+    ("proto", "proto/src", &["model", "meta"]),
+    ("proto/convert", "proto/convert", &["model", "storage", "meta", "cluster", "backup", "proto"]),
+    ("src/s3", "src/s3", &["model", "storage", "meta", "cluster", "backup", "proto"]),
+    ("server/cql", "server/cql/src", &["model", "storage", "meta", "cluster"]),
+    ("server", "server/src",
+        &["model", "storage", "meta", "cluster", "backup", "certs", "charts", "commit", "proto", "convert", "s3", "cql"]),
+    ("client/derive", "client/derive/src", &[]),
+    ("client/driver", "client/driver", &["model", "meta", "certs", "proto", "derive"]),
+    ("client/cli", "client/cli",
+        &["model", "storage", "meta", "cluster", "backup", "certs", "charts", "commit", "proto", "convert", "s3", "driver"]),
+    ("client", "client/src", &["driver", "cli"]),
+    ("tests/bench", "tests/bench/src", &["model", "storage", "meta", "cluster", "backup", "proto", "s3", "client"]),
+];
+
+/// The crates that do no I/O, and that the simulation runs.
+const CORE: [&str; 5] = ["src/model", "src/storage", "src/meta", "src/cluster", "src/backup"];
+
+/// The module of any crate that reads old formats. It may import any other, and be imported by any other.
+const LEGACY: &str = "legacy";
+
+/// Each module of a crate, the modules of that crate that it may import, and why.
+type Arrows = &'static [(&'static str, &'static [&'static str], &'static str)];
+
+const STORAGE: Arrows = &[
+    ("vfs", &[], "the file system interface"),
     ("pacer", &["vfs"], "paces background work, and sizes its writes between two syncs"),
-    ("events", &["model", "codec", "ring", "metadata"], "describes changes of the cluster state"),
-    ("liveness", &["model", "codec", "ring", "metadata", "received"], "heartbeats carry changes of the received sets"),
-    (
-        "repair",
-        &["model", "codec", "received", "ring", "metadata", "coordinator", "compaction", "store"],
-        "reconciles replicas with the merge rule of read repair; audits scan the store, and rebuilds rewrite its files",
-    ),
-    (
-        "topology",
-        &["model", "codec", "received", "ring", "metadata", "store", "repair"],
-        "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
-    ),
-    ("ddl", &["model", "cql", "ring", "metadata", "topology"], "resolves parsed statements against the cluster state"),
-    (
-        "requests",
-        &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "index", "store", "overload"],
-        "runs requests on a node; uses the store only to screen records, to find open batches and to run searches",
-    ),
-    ("coordinator", &["model", "codec"], "counts responses; replicas are only indices here"),
-    (
-        "hints",
-        &["model", "codec", "vfs", "ring", "received"],
-        "one hint log per peer; a mutation that catch-up can fetch needs no hint",
-    ),
+    ("received", &[], "sets of mutation IDs, and their encoding"),
+    ("index", &[], "predicates, and the commands that carry them to replicas"),
+    ("memtable", &["index"], "sorted rows in memory, and their index terms"),
+    ("commitlog", &["vfs", "received"], "the footer of a sealed segment lists its mutation IDs"),
+    ("sstable", &["vfs"], "sorted rows in a file"),
+    ("compaction", &["sstable"], "selects and merges SSTables without decoding rows"),
     (
         "snapshot",
-        &["model", "codec", "vfs", "commitlog", "sstable", "received"],
+        &["vfs", "commitlog", "sstable", "received"],
         "a fixed set of files; below the store, which takes a snapshot before it drops a table",
     ),
     (
-        "backup",
-        &["model", "codec", "commitlog", "received", "ring", "metadata", "sstable", "snapshot"],
-        "the formats and rules of a backup bucket; requests to it are made elsewhere",
-    ),
-    (
-        "archive",
-        &[
-            "model",
-            "codec",
-            "vfs",
-            "commitlog",
-            "received",
-            "ring",
-            "metadata",
-            "sstable",
-            "snapshot",
-            "store",
-            "backup",
-        ],
-        "turns the store's log and snapshots into objects of a backup; the caller uploads them",
-    ),
-    (
-        "restore",
-        &[
-            "model",
-            "codec",
-            "vfs",
-            "commitlog",
-            "memtable",
-            "received",
-            "ring",
-            "metadata",
-            "events",
-            "sstable",
-            "store",
-            "backup",
-            "coordinator",
-            "requests",
-        ],
-        "decides what a restore loads and when tables open; reads the entries of logged batches; makes no requests",
-    ),
-    (
-        "feed",
-        &["model", "codec", "received", "ring", "metadata", "store"],
-        "the change stream: a replica reads its store, and the gateway tracks what a consumer has",
-    ),
-    (
-        "drill",
-        &[
-            "model",
-            "codec",
-            "vfs",
-            "commitlog",
-            "memtable",
-            "received",
-            "ring",
-            "metadata",
-            "store",
-            "backup",
-            "restore",
-        ],
-        "compares a restored sample with the store's own data; the caller runs the restore",
+        "store",
+        &["vfs", "memtable", "commitlog", "sstable", "compaction", "received", "snapshot", "index"],
+        "one node's data: combines the commit log, memtables and SSTables",
     ),
 ];
 
-/// Each package and the Trefoil packages it may depend on.
-const PACKAGES: &[(&str, &[&str])] = &[
-    ("", &[]),
-    ("proto", &["trefoil"]),
-    ("src/certs", &[]),
-    ("src/commit", &[]),
-    ("src/s3", &["trefoil", "trefoil-proto"]),
-    ("server/cql", &["trefoil"]),
-    ("client/derive", &[]),
-    ("client", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-commit", "trefoil-derive", "trefoil-s3"]),
-    (
-        "server",
-        &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-commit", "trefoil-client", "trefoil-cql", "trefoil-s3"],
-    ),
-    ("tests/bench", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-s3"]),
+const META: Arrows = &[
+    ("cql", &[], "parses DDL into schema changes"),
+    ("ring", &[], "maps tokens to owners"),
+    ("metadata", &["ring"], "the cluster's metadata"),
+    ("events", &["ring", "metadata"], "describes changes of the cluster state"),
 ];
 
-/// The only part of the server that may use the client: `trefoild dev` talks to the cluster that it starts.
-const SERVER_NAMES_CLIENT_IN: &str = "server/src/dev";
+const CLUSTER: Arrows = &[
+    ("coordinator", &[], "counts responses; replicas are only indices here"),
+    ("hints", &[], "one hint log per peer"),
+    ("liveness", &[], "heartbeats carry changes of the received sets"),
+    ("overload", &[], "enforces the traffic limits; requests are opaque here"),
+    ("feed", &[], "the change stream: a replica reads its store, and the gateway tracks what a consumer has"),
+    ("requests", &["coordinator", "hints", "overload"], "runs requests on a node"),
+    ("repair", &["coordinator"], "reconciles replicas with the merge rule of read repair"),
+    ("topology", &["repair"], "plans and drives moves of vnodes, which are filled like lost ones"),
+    ("ddl", &["topology"], "resolves parsed statements against the cluster state; a change of replicas is a plan"),
+];
+
+const BACKUP: Arrows = &[
+    ("objects", &[], "the formats and rules of a backup bucket; requests to it are made elsewhere"),
+    ("archive", &["objects"], "turns the store's log and snapshots into objects of a backup; the caller uploads them"),
+    ("restore", &["objects"], "decides what a restore loads and when tables open; makes no requests"),
+    ("drill", &["objects", "restore"], "compares a restored sample with the store's own data"),
+];
+
+/// The only file with a glob import: `trefoil-client` is the driver under another name.
+const FACADE: &str = "client/src/lib.rs";
 
 /// APIs that the core must not use, the one module that is exempt, and why.
 const FORBIDDEN_IN_CORE: &[(&str, Option<&str>, &str)] = &[
@@ -205,23 +152,23 @@ const FILE_LINES_MAX: usize = 600;
 #[test]
 fn the_core_imports_only_downwards() {
     let mut faults = Vec::new();
-    for source in sources("src") {
-        let module = source.module();
-        if module == "lib" {
-            continue;
-        }
-        let Some((_, allowed, _)) = ARROWS.iter().find(|(name, ..)| *name == module) else {
-            faults.push(format!("{}: module {module} has no row in ARROWS", source.path));
-            continue;
-        };
-        for (number, line) in source.statements() {
-            for named in named_modules(line) {
-                if named != module && !allowed.contains(&named) {
-                    faults.push(format!("{}:{number}: {module} may not import {named}", source.path));
-                }
+    for (folder, arrows) in
+        [("src/storage", STORAGE), ("src/meta", META), ("src/cluster", CLUSTER), ("src/backup", BACKUP)]
+    {
+        for source in sources(folder).iter().filter(|source| !source.code.is_empty()) {
+            let module = source.module();
+            if module == "lib" || module == LEGACY {
+                continue;
             }
-            if supers(line) >= source.depth() {
-                faults.push(format!("{}:{number}: uses super:: to leave its module; use crate::", source.path));
+            let Some((_, allowed, _)) = arrows.iter().find(|(name, ..)| *name == module) else {
+                faults.push(format!("{}: module {module} has no row in the table of its crate", source.path));
+                continue;
+            };
+
+            for named in imported_modules(source) {
+                if named != module && named != LEGACY && !allowed.contains(&named.as_str()) {
+                    faults.push(format!("{}: {module} may not import {named}", source.path));
+                }
             }
         }
     }
@@ -229,19 +176,28 @@ fn the_core_imports_only_downwards() {
 }
 
 #[test]
+fn the_model_does_not_depend_on_its_encodings() {
+    let plain = sources("src/model").into_iter().filter(|source| !["lib", "codec", LEGACY].contains(&source.module()));
+    let upward = plain.filter(|source| imported_modules(source).contains("codec"));
+    report(upward.map(|source| format!("{}: may not import codec", source.path)).collect());
+}
+
+#[test]
 fn packages_depend_only_on_those_below_them() {
     let mut faults = Vec::new();
-    for (package, allowed) in PACKAGES {
+    for (package, _, allowed) in PACKAGES {
         let manifest = read(&root().join(package).join("Cargo.toml"));
-        for dependency in dependencies(&manifest).filter(|name| name.starts_with("trefoil")) {
+        for dependency in dependencies(&manifest).filter_map(|name| name.strip_prefix("trefoil-")) {
             if !allowed.contains(&dependency) {
-                faults.push(format!("package {package:?} depends on {dependency}"));
+                faults.push(format!("{package} depends on trefoil-{dependency}"));
             }
         }
     }
-    for source in sources("server/src").iter().filter(|source| !source.path.starts_with(SERVER_NAMES_CLIENT_IN)) {
-        for (number, _) in source.statements().filter(|(_, line)| line.contains("trefoil_client")) {
-            faults.push(format!("{}:{number}: only {SERVER_NAMES_CLIENT_IN} may use the client", source.path));
+
+    for entry in fs::read_dir(root().join("src")).expect("the folder of the shared crates").flatten() {
+        let folder = relative(&entry.path());
+        if !PACKAGES.iter().any(|(package, ..)| *package == folder) {
+            faults.push(format!("{folder} has no row in PACKAGES"));
         }
     }
     report(faults);
@@ -250,7 +206,7 @@ fn packages_depend_only_on_those_below_them() {
 #[test]
 fn the_core_uses_no_io_clock_or_threads() {
     let mut faults = Vec::new();
-    for source in sources("src") {
+    for source in CORE.into_iter().flat_map(sources) {
         for (number, line) in source.statements() {
             for (api, exempt, reason) in FORBIDDEN_IN_CORE {
                 if line.contains(api) && *exempt != Some(source.module()) {
@@ -276,7 +232,7 @@ fn buckets_are_opened_in_one_place() {
     ];
 
     let mut faults = Vec::new();
-    for source in ["server/src", "src/s3", "client/src"].into_iter().flat_map(sources) {
+    for source in ["server/src", "src/s3", "client/cli"].into_iter().flat_map(sources) {
         for (number, line) in source.statements() {
             if line.contains("S3::connect") && !ALLOWED.contains(&source.path.as_str()) {
                 faults.push(format!("{}:{number}: open buckets with `Connect`", source.path));
@@ -317,7 +273,7 @@ fn imports_are_few_and_spelled_out() {
                 faults.push(format!("{}:{number}: a second import of crate::{module}", source.path));
             }
         }
-        for (number, line) in source.statements() {
+        for (number, line) in source.statements().filter(|_| source.path != FACADE) {
             if line.trim_start().trim_start_matches("pub ").starts_with("use ") && line.contains("::*") {
                 faults.push(format!("{}:{number}: glob import; list the items", source.path));
             }
@@ -356,7 +312,7 @@ fn test_files_are_small() {
 #[test]
 fn our_own_packages_are_under_apache_2() {
     assert!(read(&root().join("Cargo.toml")).contains("\nlicense = \"Apache-2.0\"\n"));
-    for (package, _) in PACKAGES {
+    for (package, ..) in PACKAGES {
         assert!(read(&root().join(package).join("Cargo.toml")).contains("\nlicense.workspace = true\n"), "{package}");
     }
 }
@@ -398,38 +354,19 @@ fn the_parsers_read_a_known_text() {
     let (code, test_lines) = without_tests(text);
     assert_eq!(test_lines, 5);
     assert_eq!(code.len(), 13);
-    assert_eq!(named_modules("use crate::b::C; crate::Error; crate::d::E").collect::<Vec<_>>(), ["b", "d"]);
-    assert_eq!(named_modules("pub(in crate::codec) fn x() {").count(), 1);
-    assert_eq!(supers("use super::super::super::x;"), 3);
-    assert_eq!(supers("super::a(super::super::b)"), 2);
+
+    let source = Source::parse("src", "src/a/f.rs".to_owned(), "use crate::b::C; crate::Error; super::super::d::E");
+    assert_eq!(Vec::from_iter(imported_modules(&source)), ["b", "d"]);
     assert_eq!(
         dependencies("[dependencies]\na.workspace = true\n[dev-dependencies]\nb = 1\n").collect::<Vec<_>>(),
         ["a"]
     );
 }
 
-/// The modules after each `crate::` of a line; without root items, which start with a capital.
-fn named_modules(line: &str) -> impl Iterator<Item = &str> {
-    line.split("crate::").skip(1).filter_map(|rest| {
-        let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or("");
-        name.starts_with(|c: char| c.is_lowercase()).then_some(name)
-    })
-}
-
-/// The longest chain of `super::` in a line.
-fn supers(line: &str) -> usize {
-    let mut most = 0;
-    let mut rest = line;
-    while let Some(at) = rest.find("super::") {
-        rest = &rest[at..];
-        let mut chain = 0;
-        while let Some(after) = rest.strip_prefix("super::") {
-            chain += 1;
-            rest = after;
-        }
-        most = most.max(chain);
-    }
-    most
+/// The top-level modules of its own crate that a file names; without root items, which start with a capital.
+fn imported_modules(source: &Source) -> BTreeSet<String> {
+    let first_segments = paths(source).into_iter().filter_map(|path| path.into_iter().next());
+    first_segments.filter(|name| name.starts_with(char::is_lowercase)).collect()
 }
 
 /// The names under `[dependencies]` and `[build-dependencies]` of a manifest.
@@ -446,7 +383,7 @@ fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
 }
 
 fn all_sources() -> Vec<Source> {
-    PACKAGES.iter().flat_map(|(package, _)| sources(&format!("{package}/src"))).collect()
+    PACKAGES.iter().flat_map(|(_, folder, _)| sources(folder)).collect()
 }
 
 fn lines_under(folder: &str) -> usize {

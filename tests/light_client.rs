@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Name prefixes of the crates that the library must not depend on.
+/// The crates that the library must not depend on. A name also stands for those that continue it after `-` or `_`.
 const CLI_ONLY: &[&str] = &[
-    "aws-",
+    "aws-sdk",
+    "aws-smithy",
     "clap",
     "comfy-table",
     "hdrhistogram",
@@ -17,8 +18,14 @@ const CLI_ONLY: &[&str] = &[
     // The command line enables `arbitrary_precision`, which would change how the application parses its own JSON.
     "serde_json",
     "scylla",
+    "trefoil-backup",
     "trefoil-certs",
+    "trefoil-charts",
+    "trefoil-cli",
+    "trefoil-cluster",
+    "trefoil-convert",
     "trefoil-s3",
+    "trefoil-storage",
     "zstd",
 ];
 
@@ -26,8 +33,8 @@ const CLI_ONLY: &[&str] = &[
 fn the_library_depends_on_no_cli_crate() {
     let crates = dependencies(&["--no-default-features"]);
     assert!(crates.contains("tonic"), "cargo tree listed the wrong package: {crates:?}");
-    let found: Vec<_> = crates.iter().filter(|name| CLI_ONLY.iter().any(|prefix| name.starts_with(prefix))).collect();
-    assert!(found.is_empty(), "make these optional dependencies of the feature `cli` or `backup`: {found:?}");
+    let found: Vec<_> = crates.iter().filter(|name| CLI_ONLY.iter().any(|family| is_of(name, family))).collect();
+    assert!(found.is_empty(), "only trefoil-cli may depend on these: {found:?}");
 }
 
 #[test]
@@ -45,9 +52,13 @@ fn time_and_decimal_crates_are_optional() {
 fn the_backup_feature_includes_the_whole_command_line() {
     let crates = dependencies(&["--no-default-features", "--features", "backup,migrate,parquet"]);
     assert_eq!(crates, dependencies(&[]));
-    for prefix in CLI_ONLY {
-        assert!(crates.iter().any(|name| name.starts_with(prefix)), "the command line does not depend on {prefix}");
+    for family in CLI_ONLY {
+        assert!(crates.iter().any(|name| is_of(name, family)), "the command line does not depend on {family}");
     }
+}
+
+fn is_of(name: &str, family: &str) -> bool {
+    name.strip_prefix(family).is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '_']))
 }
 
 /// The names of the crates that are compiled for `trefoil-client` with these feature options.

@@ -2,7 +2,7 @@
 
 use super::sources::Source;
 
-/// A path from the crate root, such as `["jobs", "backup", "run"]`.
+/// A path from the crate root, such as `["store", "files", "open"]`.
 pub type Segments = Vec<String>;
 
 /// Every path of `source` that starts with `crate`, `super` or `self`, made absolute. Use trees are expanded.
@@ -16,10 +16,13 @@ pub fn paths_in(code: &str, own: &[&str]) -> Vec<Segments> {
     let tokens = tokens(code);
     let (mut found, mut at) = (Vec::new(), 0);
     while at < tokens.len() {
-        if matches!(tokens[at..], ["crate" | "super" | "self", "::", ..]) {
-            expand(&tokens, &mut at, own.iter().map(|name| (*name).to_owned()).collect(), &mut found);
-        } else {
-            at += 1;
+        match tokens[at..] {
+            // A visibility is no import.
+            ["pub", "(", "in", ..] => at += tokens[at..].iter().position(|token| *token == ")").unwrap_or(1),
+            ["crate" | "super" | "self", "::", ..] => {
+                expand(&tokens, &mut at, own.iter().map(|name| (*name).to_owned()).collect(), &mut found);
+            }
+            _ => at += 1,
         }
     }
     found
@@ -75,7 +78,7 @@ pub fn root_exports(lib: &Source) -> Vec<Segments> {
 #[test]
 fn relative_paths_and_use_trees_are_resolved() {
     let code = "use crate::{a, b::{self, C as D,\n e::F}};\nuse super::super::g::H;\npub(crate) fn f(self) { self::i(); }\n\
-                fn j() -> super::K { crate::l::m(self.n) }";
+                pub(in crate::x) fn j() -> super::K { crate::l::m(self.n) }";
     let found: Vec<String> = paths_in(code, &["x", "y"]).iter().map(|path| path.join("::")).collect();
     assert_eq!(found, ["a", "b", "b::C", "b::e::F", "g::H", "x::y::i", "x::K", "l::m"]);
 }

@@ -4,36 +4,47 @@
 //! is listed exactly once, so the imports cannot form a cycle. Test code may import anything.
 
 use super::imports::{paths, root_exports};
-use super::report;
 use super::sources::{Source, sources};
+use super::{LEGACY, report};
 
 /// The layers of a crate: the modules of each, and its purpose.
 type Layers = &'static [(&'static [&'static str], &'static str)];
 
+/// A feature's `grpc` counts as a part of `api::grpc`, and its `admin` as a part of `admin`; see [`layer_path`].
 const SERVER: Layers = &[
     (&["main", "dev", "serve", "join", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::cql", "api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["api::statements"], "prepares and starts CQL statements for two front ends"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
-    (&["jobs::topology"], "moves vnodes"),
-    (&["jobs::partition_rewind", "jobs::revert"], "rewind single partitions, and revert a window of writes"),
-    (&["jobs::region_salvage"], "writes what a lost region has archived into the live tables"),
-    (&["jobs::session"], "the threads and the stream of a job that lasts as long as its call"),
-    (&["jobs::undo_comparison"], "compares live tables with their old rows"),
-    (&["jobs::drill"], "restores samples of the newest backup, and compares them"),
-    (&["jobs::repair"], "runs the audit in batches"),
+    (&["features::ring::job"], "moves vnodes"),
     (
-        &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],
+        &["features::restore::partition_rewind", "features::restore::revert"],
+        "rewind single partitions, and revert a window of writes",
+    ),
+    (&["features::ring::region_salvage"], "writes what a lost region has archived into the live tables"),
+    (&["features::restore::session"], "the threads and the stream of a job that lasts as long as its call"),
+    (&["features::restore::undo_comparison"], "compares live tables with their old rows"),
+    (&["features::drill::job"], "restores samples of the newest backup, and compares them"),
+    (&["features::repair::job"], "runs the audit in batches"),
+    (
+        &[
+            "features::restore::job",
+            "features::backup::job",
+            "features::repair::verify",
+            "features::repair::audit",
+            "features::repair::catch_up",
+            "features::clock::timekeeping",
+        ],
         "background work",
     ),
-    (&["jobs::healing"], "writes the rows that audits heal"),
-    (&["jobs::batches"], "replays logged batches"),
-    (&["jobs::history"], "samples of the last hours"),
-    (&["jobs::events"], "the event log"),
-    (&["jobs::certificates"], "issues and renews the certificates of joined nodes"),
-    (&["jobs::feed"], "runs a change stream for one consumer"),
-    (&["jobs::change_pull"], "pulls changes from a replica"),
+    (&["features::repair::healing"], "writes the rows that audits heal"),
+    (&["features::batches::job"], "replays logged batches"),
+    (&["features::diagnosis::history"], "samples of the last hours"),
+    (&["features::events::job"], "the event log"),
+    (&["features::security::certificates"], "issues and renews the certificates of joined nodes"),
+    (&["features::changes::feed"], "runs a change stream for one consumer"),
+    (&["features::changes::pull"], "pulls changes from a replica"),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
     (&["replication", "archive"], "state, without tasks of its own"),
@@ -51,8 +62,25 @@ const SERVER: Layers = &[
     (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];
 
+/// The features whose `grpc` and `admin` may import those of other features, and which ones.
+const BETWEEN_FEATURES: &[(&str, &[&str])] = &[
+    ("changes", &["status"]),
+    ("clock", &["status"]),
+    ("diagnosis", &["restore", "settings", "status"]),
+    ("drill", &["backup"]),
+    ("limits", &["schema"]),
+    ("repair", &["schema"]),
+    ("restore", &["backup", "diagnosis", "events", "ring", "schema", "security"]),
+    ("ring", &["restore", "schema", "status"]),
+    ("schema", &["ring"]),
+    ("security", &["schema", "status"]),
+    ("settings", &["diagnosis"]),
+    ("status", &["backup", "drill", "repair", "restore", "ring", "routing", "security"]),
+    ("upgrade", &["status"]),
+];
+
+/// The modules of `client/driver`.
 const CLIENT: Layers = &[
-    (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["recipes"], "locks, uniqueness and objects, built on conditional writes"),
     (&["changes"], "change streams"),
     (&["admin::partition_rewind"], "the calls that rewind partitions and revert writes"),
@@ -154,8 +182,7 @@ const WORLD: Layers = &[
 
 #[test]
 fn the_world_imports_only_downwards() {
-    let as_crate = |source: Source| Source { path: source.path.replace("tests/world/", "src/"), ..source };
-    report(upward_imports(&sources("tests/world").into_iter().map(as_crate).collect::<Vec<_>>(), WORLD));
+    report(upward_imports(&sources("tests/world"), WORLD));
 }
 
 #[test]
@@ -165,23 +192,35 @@ fn the_server_imports_only_downwards() {
 
 #[test]
 fn the_client_imports_only_downwards() {
-    report(upward_imports(&sources("client/src"), CLIENT));
+    report(upward_imports(&sources("client/driver"), CLIENT));
 }
 
-/// `cli` is checked as if it were a crate, whose root may import everything and is imported by nothing.
+/// The root of the command line may import everything, and is imported by nothing.
 #[test]
 fn the_command_line_imports_only_downwards() {
-    let as_crate = |source: Source| Source {
-        path: source.path.replace("client/cli/", "src/").replace("src/mod.rs", "src/lib.rs"),
-        code: source.code.iter().map(|line| line.replace("crate::cli::", "crate::")).collect(),
-        ..source
-    };
-    let all: Vec<Source> = sources("client/cli").into_iter().map(as_crate).collect();
+    let all = sources("client/cli");
     let mut faults = upward_imports(&all, COMMAND_LINE);
     for source in all.iter().filter(|source| source.module() != "lib") {
-        for path in paths(source) {
-            if module_of(&path.iter().map(String::as_str).collect::<Vec<_>>(), COMMAND_LINE).is_none() {
+        for path in paths(source).iter().filter(|path| !is_within(&path.join("::"), LEGACY)) {
+            if module_of(path, COMMAND_LINE).is_none() {
                 faults.push(format!("{}: imports {}, which is in no layer", source.path, path.join("::")));
+            }
+        }
+    }
+    report(faults);
+}
+
+#[test]
+fn features_import_only_the_listed_features() {
+    let mut faults = Vec::new();
+    for source in sources("server/src") {
+        let module_path = source.module_path();
+        let Some(own) = service_of(&module_path) else { continue };
+        let allowed = BETWEEN_FEATURES.iter().find(|(name, _)| *name == own).map_or(&[][..], |(_, allowed)| allowed);
+
+        for path in paths(&source) {
+            if let Some(other) = service_of(&path).filter(|other| *other != own && !allowed.contains(other)) {
+                faults.push(format!("{}: {own} may not import {other}", source.path));
             }
         }
     }
@@ -192,13 +231,13 @@ fn the_command_line_imports_only_downwards() {
 #[test]
 fn the_server_adds_methods_to_a_type_only_in_its_own_module() {
     let all = sources("server/src");
+    let modules: Vec<_> = all.iter().map(|source| module_of(&source.module_path(), SERVER)).collect();
     let mut faults = Vec::new();
-    for source in &all {
-        let own = module_of(&source.module_path(), SERVER);
+    for (source, own) in all.iter().zip(&modules) {
         for (number, line) in source.statements() {
             let Some(name) = inherent_impl(line) else { continue };
-            let mut siblings = all.iter().filter(|other| module_of(&other.module_path(), SERVER) == own);
-            if !siblings.any(|other| other.statements().any(|(_, line)| declares(line, name))) {
+            let mut siblings = all.iter().zip(&modules).filter(|(_, module)| *module == own);
+            if !siblings.any(|(other, _)| other.statements().any(|(_, line)| declares(line, name))) {
                 faults.push(format!("{}:{number}: {name} is declared in another module", source.path));
             }
         }
@@ -216,7 +255,7 @@ fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
         }
     }
     let root = all.iter().filter(|source| source.module() == "lib").flat_map(root_exports).collect::<Vec<_>>();
-    for source in all.iter().filter(|source| source.module() != "lib" && !source.code.is_empty()) {
+    for source in all.iter().filter(|source| !["lib", LEGACY].contains(&source.module()) && !source.code.is_empty()) {
         let Some(own) = module_of(&source.module_path(), layers) else {
             if !is_container(source, &order) {
                 faults.push(format!("{}: its module is not in the table of layers", source.path));
@@ -225,8 +264,8 @@ fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
         };
         let above: Vec<&str> = order.iter().copied().take_while(|module| *module != own).collect();
         for path in paths(source) {
-            let path = root.iter().find(|export| export.last() == path.first()).unwrap_or(&path).join("::");
-            // Importing a container, such as `jobs`, counts as importing every module in it.
+            let path = layer_path(root.iter().find(|export| export.last() == path.first()).unwrap_or(&path));
+            // Importing a container, such as `api`, counts as importing every module in it.
             let upward = above.iter().find(|module| is_within(&path, module) || is_within(module, &path));
             if let Some(module) = upward {
                 faults.push(format!("{}: {own} imports {path}, but {module} is above it", source.path));
@@ -237,16 +276,34 @@ fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
 }
 
 /// The listed module that contains the module `path`.
-fn module_of(path: &[&str], layers: Layers) -> Option<&'static str> {
-    let path = path.join("::");
+fn module_of(path: &[impl AsRef<str>], layers: Layers) -> Option<&'static str> {
+    let path = layer_path(path);
     layers.iter().flat_map(|(modules, _)| modules.iter().copied()).find(|module| is_within(&path, module))
+}
+
+/// A path as the tables know it. The services of the server's features count as parts of the modules that hold them.
+fn layer_path(path: &[impl AsRef<str>]) -> String {
+    let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
+    match path[..] {
+        ["features", _, "grpc", ..] => format!("api::grpc::{}", path.join("::")),
+        ["features", _] | ["features", _, "admin", ..] | ["features", "status", "metrics", ..] => {
+            format!("admin::{}", path.join("::"))
+        }
+        _ => path.join("::"),
+    }
+}
+
+/// The feature whose services contain `path`. Its jobs are not among them.
+fn service_of(path: &[impl AsRef<str>]) -> Option<&str> {
+    let is_service = path.first()?.as_ref() == "features" && !is_within(&layer_path(path), "features");
+    is_service.then(|| path[1].as_ref())
 }
 
 fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// Whether `source` only declares listed modules, as `jobs/mod.rs` does.
+/// Whether `source` only declares listed modules, as `api/mod.rs` does.
 fn is_container(source: &Source, order: &[&str]) -> bool {
     let own = source.module_path().join("::");
     order.iter().any(|module| is_within(module, &own))
@@ -278,7 +335,7 @@ fn upward_imports_are_found_however_they_are_written() {
             ("jobs/low/mod.rs", low),
             ("base.rs", "pub struct Item;"),
         ];
-        upward_imports(&files.map(|(path, text)| Source::parse(format!("src/{path}"), text)), LAYERS).len()
+        upward_imports(&files.map(|(path, text)| Source::parse("src", format!("src/{path}"), text)), LAYERS).len()
     };
     assert_eq!(faults("use crate::base::{self, Item};\n// crate::jobs::high"), 0);
     for planted in [

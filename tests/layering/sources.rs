@@ -7,32 +7,27 @@ use std::path::{Path, PathBuf};
 pub struct Source {
     /// Relative to the repository.
     pub path: String,
+    /// Relative to the folder that was read, which is usually that of a crate's root module.
+    pub inside: String,
     pub code: Vec<String>,
     pub test_lines: usize,
 }
 
 impl Source {
-    pub fn parse(path: String, text: &str) -> Source {
+    pub fn parse(folder: &str, path: String, text: &str) -> Source {
         let (code, test_lines) = without_tests(text);
-        Source { path, code, test_lines }
+        let inside = path[folder.len() + 1..].to_owned();
+        Source { path, inside, code, test_lines }
     }
 
     /// The file's module, from the crate root.
     pub fn module_path(&self) -> Vec<&str> {
-        let inside = self.path.split_once("src/").map_or("", |(_, inside)| inside);
-        inside.trim_end_matches(".rs").split('/').filter(|name| *name != "mod").collect()
+        self.inside.trim_end_matches(".rs").split('/').filter(|name| *name != "mod").collect()
     }
 
     /// The file's top-level module.
     pub fn module(&self) -> &str {
-        let inside = self.path.split_once("src/").map_or("", |(_, inside)| inside);
-        inside.split(['/', '.']).next().unwrap_or("")
-    }
-
-    /// How many `super::` lead to the root of the crate.
-    pub fn depth(&self) -> usize {
-        let inside = self.path.split_once("src/").map_or("", |(_, inside)| inside);
-        inside.split('/').count() - usize::from(inside.ends_with("/mod.rs"))
+        self.inside.split(['/', '.']).next().unwrap_or("")
     }
 
     pub fn first_line(&self) -> String {
@@ -79,8 +74,8 @@ fn is_test_only(attribute: &str) -> bool {
 fn test_modules(path: &str, text: &str) -> Vec<String> {
     let folder = path.strip_suffix("/mod.rs").or(path.strip_suffix("/lib.rs")).or(path.strip_suffix(".rs"));
     let lines: Vec<&str> = text.lines().collect();
-    let declared = lines.windows(2).filter(|pair| is_test_only(pair[0])).filter_map(|pair| {
-        let declaration = pair[1].strip_suffix(';')?;
+    let declared = (0..lines.len()).filter(|at| is_test_only(lines[*at])).filter_map(|at| {
+        let declaration = lines[at..].iter().find(|line| !line.starts_with("#["))?.strip_suffix(';')?;
         declaration.rsplit_once("mod ").map(|(_, name)| name)
     });
     declared.map(|name| format!("{}/{name}", folder.unwrap_or(path))).collect()
@@ -89,14 +84,14 @@ fn test_modules(path: &str, text: &str) -> Vec<String> {
 /// The sources under a folder. A file that holds only tests has no `code`.
 pub fn sources(folder: &str) -> Vec<Source> {
     let mut paths = Vec::new();
-    walk(&root().join(folder.trim_start_matches('/')), &mut paths);
+    walk(&root().join(folder), &mut paths);
     let texts: Vec<(String, String)> = paths.iter().map(|path| (relative(path), read(path))).collect();
     let tests: Vec<String> = texts.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
     let is_test =
         |path: &str| tests.iter().any(|test| path == format!("{test}.rs") || path.starts_with(&format!("{test}/")));
     let split = texts.into_iter().map(|(path, text)| match is_test(&path) {
-        true => Source { path, code: Vec::new(), test_lines: text.lines().count() },
-        false => Source::parse(path, &text),
+        true => Source { test_lines: text.lines().count(), ..Source::parse(folder, path, "") },
+        false => Source::parse(folder, path, &text),
     });
     split.collect()
 }
