@@ -39,7 +39,6 @@ fn lost(cause: LossCause) -> Entry {
 }
 
 pub fn kept_entries() -> Vec<(&'static str, Entry)> {
-    let state = at_level_5();
     let truncate =
         Entry::TruncateTable { id: table(2), table: TruncateTable { keyspace: "shop".into(), name: "past".into() } };
     let plan = Bytes::from_static(b"a plan");
@@ -48,8 +47,8 @@ pub fn kept_entries() -> Vec<(&'static str, Entry)> {
     let to = Epoch { generation: 0, index: 300 };
 
     vec![
-        ("recorded-truncate", RecordedEntry::of_statement(truncate, &state, AT)),
-        ("recorded-undo", RecordedEntry::of_undo(Entry::from(begun), undo, &state, AT)),
+        ("recorded-truncate", RecordedEntry::of_statement(truncate, AT)),
+        ("recorded-undo", RecordedEntry::of_undo(Entry::from(begun), undo, AT)),
         ("partitions-rewound", Entry::History(HistoryChange::PartitionsRewound { at: AT, table: table(2), to })),
         ("lost", lost(LossCause::OldDirectory { node: NodeId(1), last_heard: Some(Stamp(AT.0 - 1)) })),
         ("losses-accepted", Entry::History(HistoryChange::LossesAccepted { times: [AT].into() })),

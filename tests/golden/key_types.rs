@@ -47,10 +47,9 @@ fn dropped_columns_are_kept() {
     let table = CreateTable { keyspace, name, columns, options: TableOptions::default(), if_not_exists: false };
     let second = ClusterState::decode(kept("v2/cluster-state-level", &[])).expect("a state");
     let second = after(&second, &Entry::CreateTable { id: TABLE, table });
-    assert_eq!(second.with_drop_time(alter.clone(), 1), alter, "level 2 stores no time");
 
     let third = after(&second, &Entry::LevelRaised(Level::THREE));
-    let entry = third.with_drop_time(alter, 1_700_000_000_000_000);
+    let entry = alter.with_drop_time(1_700_000_000_000_000);
     assert_eq!(entry.level(), Level::THREE);
     assert_eq!(Entry::decode(golden("v3/metadata-alter-table-dropped-at", &entry.encode())).expect("an entry"), entry);
     let state = after(&third, &entry);

@@ -72,7 +72,7 @@ fn an_announcement_is_kept() {
     assert_eq!(Entry::decode(golden("v4/metadata-undo-announced", &entry.encode())).expect("an entry"), entry);
 
     let mut state = ClusterState::decode(kept("v3/cluster-state-undo", &[])).expect("a state");
-    assert!(state.admit(&entry).is_err());
+    assert!(apply(&state, state.epoch(), &entry).1.is_err());
     let first = Entry::UndoAnnounced(BTreeMap::from([(TABLE, unbounded)]));
     let epoch = Epoch { generation: 0, index: state.epoch().index + 2 };
     for entry in [Entry::LevelRaised(Level::FOUR), first, entry] {

@@ -28,7 +28,7 @@ fn views_are_kept() {
             let bytes = golden(&format!("v3/metadata-view-{name}"), &entry.encode());
             assert!((0..bytes.len()).all(|length| Entry::decode(bytes.slice(..length)).is_err()), "{name}");
             assert_eq!(Entry::decode(bytes).expect("an entry"), entry);
-            assert!(second.admit(&entry).is_err(), "{name} needs level 3");
+            assert_eq!(entry.level(), Level::THREE, "{name}");
         }
         if name == Some("drop") {
             assert_eq!(ClusterState::decode(golden("v3/cluster-state-view", &state.encode())).expect("a state"), state);

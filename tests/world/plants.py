@@ -190,7 +190,7 @@ PLANTS = [
     fault(24, "a cancelled undo counts as complete",
           ("src/meta/events/aftermath.rs", "undo != id || outcome == UndoOutcome::Complete", "@ || PLANTED")),
     fault(25, "a restore waits for a dead region, and for one of two replicas",
-          ("src/meta/metadata/loads/outage.rs", "if state.level < Level::FIVE", "@ || PLANTED")),
+          ("src/meta/metadata/loads/outage.rs", "if for_quorums.is_empty()", "@ || PLANTED")),
     fault(26, "a revert misses the start of its window",
           ("client/cli/backups/revert.rs", "since_us: self.since.0", "@ + if PLANTED { 1_500_000 } else { 0 }")),
     fault(27, "a revert brings back the writes that another one has found hidden",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch, Level};
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Epoch};
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
@@ -26,11 +26,6 @@ const PROBATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn latest_state(cluster: &Cluster) -> Result<Arc<ClusterState>, v1::Error> {
     let latest = metadata_log::latest_state(&*cluster.log, PROPOSE_TIMEOUT).await;
     latest.map_err(|error| schema::admin::refused(error, &cluster.log.state()))
-}
-
-/// Whether the cluster is at `level`, for a command that does less below it. A level never falls.
-pub(super) async fn has_level(cluster: &Cluster, level: Level) -> Result<bool, v1::Error> {
-    Ok(cluster.log.state().level() >= level || latest_state(cluster).await?.level() >= level)
 }
 
 /// Returns whether `entry` changed anything, and the nodes that have not confirmed it. `feature` names the entry if

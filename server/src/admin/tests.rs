@@ -109,13 +109,13 @@ fn role_change(action: RoleAction) -> Entry {
 }
 
 /// A state in which the role `app` has room for the grants on one new table.
-fn with_role(level: Level) -> ClusterState {
+fn with_role() -> ClusterState {
     let on_bucket = |number: u32| Grant {
         right: Right::Restore,
         scope: Scope::Bucket(BucketPath::new("", "backups", &number.to_string())),
     };
     let entries = [
-        Entry::LevelRaised(level),
+        Entry::LevelRaised(Level::RELEASED),
         role_change(RoleAction::Create { password: None, if_not_exists: false, login: None }),
         role_change(RoleAction::Grant((0..9_997).map(on_bucket).collect())),
     ];
@@ -128,8 +128,6 @@ fn a_dry_run_finds_the_first_creation_whose_grants_fail() {
                 CREATE TABLE b.first (k int PRIMARY KEY);
                 CREATE TABLE b.second (k int PRIMARY KEY)";
     let script = Script::parse(text, &Settings::default());
-    for (level, line, cause) in [(Level::THREE, 2, "needs cluster level 4"), (Level::FOUR, 3, "revoke unused grants")] {
-        let problem = CreatorRun::new(&"app".into(), &script, &with_role(level), &RegionMap::new()).problem.unwrap();
-        assert!(problem.place.line == line && problem.message.contains(cause), "{problem:?}");
-    }
+    let problem = CreatorRun::new(&"app".into(), &script, &with_role(), &RegionMap::new()).problem.unwrap();
+    assert!(problem.place.line == 3 && problem.message.contains("revoke unused grants"), "{problem:?}");
 }

@@ -50,7 +50,7 @@ pub(super) trait Demand {
 
     /// Whether the request reads token ranges. This node's `store` is taken as representative of how far the replicas
     /// have built their indexes.
-    fn is_scan(&self, state: &ClusterState, store: &Store) -> bool;
+    fn is_scan(&self, store: &Store) -> bool;
 
     /// Its consistency level; `None` if it needs Paxos.
     fn level(&self) -> Option<Consistency>;
@@ -131,7 +131,7 @@ impl<'a> Entrance<'a> {
 
     fn check(&self, demand: &impl Demand, bytes: usize) -> Result<(Permit, Option<FlowKey>), v1::Error> {
         let limits = self.state.traffic_limits();
-        let is_scan = demand.is_scan(self.state, self.lane.shared.replica.store());
+        let is_scan = demand.is_scan(self.lane.shared.replica.store());
         if self.account.is_backlogged() {
             return Err(refuse(Limit::Bytes.into()));
         }

@@ -138,7 +138,7 @@ impl Demand for ReadDemand<'_> {
         Kind::Read
     }
 
-    fn is_scan(&self, _: &ClusterState, _: &Store) -> bool {
+    fn is_scan(&self, _: &Store) -> bool {
         self.0.is_scan()
     }
 

@@ -198,7 +198,7 @@ impl Driver {
             actions.push(Action::Open(restore));
         } else if outage.needed(state, &known.tables, &absent).is_empty() {
             let mut entries: Vec<Entry> = loaded.into_iter().map(|node| Entry::task_restored(restore, node)).collect();
-            if !state.needed_for_restore(&known.tables, &absent).is_empty() {
+            if !state.needed_for_quorum(&known.tables, &absent).is_empty() {
                 entries.push(Entry::RestoreOpenedInOutage(restore));
             }
             actions.push(Action::OpenOnQuorum { restore, entries, absent });

@@ -1,14 +1,14 @@
 //! Resolves one statement against a cluster state.
 
-use trefoil_meta::cql::classes::{has_simple_strategy, without_classes};
+use trefoil_meta::cql::classes::has_simple_strategy;
 use trefoil_meta::cql::{Item, Replication, Statement};
-use trefoil_meta::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
+use trefoil_meta::metadata::{self, ClusterState, Entry, Reason, Refusal};
 use trefoil_meta::ring::Factors;
 use trefoil_model::inert::{GC_GRACE, STRATEGY, asked_factors, gc_grace_s, store_asked};
 use trefoil_model::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_understood};
 use trefoil_model::{
-    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, Index, InertOptions, InertValue, Keyspace,
-    PurgeBy, TableId, Timestamps, Type,
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, InertValue, Keyspace,
+    TableId, Timestamps, Type,
 };
 
 use super::replication::{RegionMap, Resolved, Resolver};
@@ -67,21 +67,13 @@ impl From<Entry> for Plan {
 /// Plans `statement`. A new or truncated table, or a ring plan, gets the ID `id`, which must be random.
 ///
 /// # Errors
-/// The statement does not fit the cluster's regions, has an option that cannot be met, or needs a higher cluster level.
+/// The statement does not fit the cluster's regions, or has an option that cannot be met.
 pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id: TableId) -> Result<Plan, Refusal> {
     demands::check(statement, state)?;
 
     let resolver = Resolver { keyspace: statement.subject().0, ring: state.ring(), regions, level: state.level() };
-    // Older builds would show stored classes wrongly.
-    let storable =
-        |inert: &InertOptions| if state.level() >= Level::THREE { inert.clone() } else { without_classes(inert) };
 
     let plan = match statement {
-        Statement::Plain(DdlStatement::CreateTable(create)) => {
-            let mut table = create.clone();
-            table.options.inert = storable(&create.options.inert);
-            Entry::CreateTable { id, table }.into()
-        }
         Statement::Plain(DdlStatement::CreateType(create)) => {
             let mut create = create.clone();
             let notice = freeze_collections(&mut create.definition.fields);
@@ -89,23 +81,18 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
         Statement::Plain(plain) => entry(plain.clone(), id).into(),
         Statement::CreateKeyspace { replication, inert, if_not_exists, .. } => {
-            create_keyspace(&resolver, state, replication, storable(inert), *if_not_exists)?
+            create_keyspace(&resolver, state, replication, inert.clone(), *if_not_exists)?
         }
         Statement::AlterKeyspace { replication, inert, if_exists, .. } => {
-            alter_keyspace(&resolver, state, replication.as_ref(), storable(inert), *if_exists, id)?
+            alter_keyspace(&resolver, state, replication.as_ref(), inert.clone(), *if_exists, id)?
         }
-        Statement::AlterTable { alter, inert, conditional } => {
-            alter_table(state, alter.clone(), &storable(inert), *conditional)
-        }
+        Statement::AlterTable { alter, inert, conditional } => alter_table(state, alter.clone(), inert, *conditional),
         Statement::AlterType { alter, if_exists, conditional } => {
             alter_type(state, alter.clone(), *if_exists, *conditional)
         }
         Statement::CreateIndex { index, partition_key } => {
             check_local_index(state, index, partition_key)?;
-            let mut stored = index.clone();
-            // An earlier release would mistake the spelling for an option.
-            stored.options.retain(|key, _| key != Index::SPELLING || state.level() >= Level::FIVE);
-            Entry::CreateIndex(stored).into()
+            Entry::CreateIndex(index.clone()).into()
         }
         Statement::DropIndex(drop) => Entry::DropIndex(drop.clone()).into(),
         Statement::View(change) => {
@@ -113,10 +100,6 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
     };
 
-    // The metadata log checks this only from level 4 on.
-    if let Some(Entry::AlterType(alter)) = &plan.entry {
-        metadata::keeps_view_filters(state, alter)?;
-    }
     match &plan.entry {
         Some(Entry::DropType(drop)) => views::check_casts(state, &drop.keyspace, &drop.name)?,
         Some(Entry::AlterType(alter)) if !alter.rename.is_empty() => {
@@ -124,12 +107,9 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         }
         _ => {}
     }
-    if let Some(entry) = &plan.entry {
-        state.require_level(entry.level(), &format!("{} ({})", statement.title(), feature(entry)))?;
-    }
 
     let compression = plan.entry.as_ref().and_then(|entry| table_option(entry, COMPRESSION));
-    Ok(Plan { sets_compression: compression.is_some_and(is_understood) && state.level() >= Level::FOUR, ..plan })
+    Ok(Plan { sets_compression: compression.is_some_and(is_understood), ..plan })
 }
 
 /// The value that an entry stores among a table's inert options.
@@ -160,30 +140,6 @@ pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
         DdlStatement::AlterType(alter) => Entry::AlterType(alter),
         DdlStatement::DropType(drop) => Entry::DropType(drop),
     }
-}
-
-/// The part of an entry that may need a higher level.
-fn feature(entry: &Entry) -> String {
-    let inert = match entry {
-        _ if table_option(entry, SPACE_GOAL).is_some() => return SPACE_GOAL.to_owned(),
-        _ if table_option(entry, CHANGES_KEPT).is_some() => return CHANGES_KEPT.to_owned(),
-        Entry::AlterTable { alter, .. } if alter.set.affects_purging() => {
-            return "changing lateness, timestamps or purge_by".to_owned();
-        }
-        Entry::CreateTable { table, .. } if table.options.purge_by == PurgeBy::DeletionTime => {
-            return "purge_by = 'deletion_time'".to_owned();
-        }
-        Entry::CreateTable { table, .. } if table.options.timestamps == Timestamps::Any => {
-            return "timestamps = 'any'".to_owned();
-        }
-        Entry::CreateTable { table, .. } => &table.options.inert,
-        Entry::CreateKeyspace { inert, .. } | Entry::AlterKeyspace { inert, .. } | Entry::AlterTable { inert, .. } => {
-            inert
-        }
-        Entry::View(_) => return "materialized views".to_owned(),
-        _ => return "declared indexes".to_owned(),
-    };
-    format!("storing {}", inert.keys().map(String::as_str).collect::<Vec<_>>().join(", "))
 }
 
 fn create_keyspace(
@@ -252,7 +208,6 @@ fn change_replication(
     TableId(id): TableId,
 ) -> Result<RingPlan, Refusal> {
     let subject = format!("ALTER KEYSPACE {} (changing the replication)", keyspace.name);
-    state.require_level(Level::TWO, &subject)?;
     state.no_plan(&subject)?;
 
     let goal = Goal { replication: [(keyspace.id, factors)].into(), ..Goal::default() };
@@ -276,7 +231,7 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
         alter.rename.retain(|(old, _)| table.column(old).is_some());
     }
 
-    let grace_s = gc_grace_s(inert).filter(|_| alter.set.lateness_s.is_none() && state.level() >= Level::THREE);
+    let grace_s = gc_grace_s(inert).filter(|_| alter.set.lateness_s.is_none());
     let notice = grace_s.and_then(|grace_s| set_lateness(state, &mut alter, grace_s));
     Plan { notice, ..Entry::AlterTable { alter, inert: inert.clone() }.into() }
 }

@@ -38,8 +38,12 @@ fn cluster_at(level: Level, nodes: &[&str]) -> ClusterState {
     birth_at(&birth, level).unwrap()
 }
 
+fn cluster_of(nodes: &[&str]) -> ClusterState {
+    cluster_at(Level::RELEASED, nodes)
+}
+
 fn cluster() -> ClusterState {
-    cluster_at(Level::TWO, &["local/a", "local/b", "local/c"])
+    cluster_of(&["local/a", "local/b", "local/c"])
 }
 
 fn run_with(state: &ClusterState, text: &str, settings: &Settings) -> DryRun {
@@ -102,7 +106,8 @@ fn a_cassandra_schema_applies_is_echoed_and_applies_again() {
         "CREATE INDEX books_topics_idx ON library.books (values(topics));",
         "CREATE INDEX books_keys_idx ON library.books (keys);",
         "CREATE INDEX by_fee ON library.loans ((reader), fee);",
-        "INDEX by_title ON library.books (title) USING 'sai' WITH OPTIONS = {'case_sensitive': 'false'};",
+        "INDEX by_title ON library.books (title) USING 'org.apache.cassandra.index.sai.StorageAttachedIndex'",
+        "Index' WITH OPTIONS = {'case_sensitive': 'false'};",
         "CLUSTERING ORDER BY (day DESC, isbn ASC)",
         "key blob,\n    name text,\n    value blob,\n    owner text,\n    PRIMARY",
         "caching = 'KEYS_ONLY'",
@@ -137,7 +142,7 @@ fn line_ends_and_byte_order_marks_change_nothing() {
 
 #[test]
 fn compaction_classes_are_mapped() {
-    let state = applied(&cluster_at(Level::ONE, &["local/a"]), "CREATE KEYSPACE k").state;
+    let state = applied(&cluster_of(&["local/a"]), "CREATE KEYSPACE k").state;
     for (class, rest, scaling, mib, window_s) in [
         ("SizeTiered", "", "T4", 256, 0),
         ("SizeTiered", "'min_threshold': 2", "N", 256, 0),
@@ -167,30 +172,22 @@ fn alter_table_keeps_inert_options_but_replaces_all_of_compaction() {
 }
 
 #[test]
-fn altering_gc_grace_seconds_sets_the_lateness_from_level_3_on() {
+fn altering_gc_grace_seconds_sets_the_lateness() {
     let setup = "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'any'";
-    let state_at = |level| applied(&cluster_at(level, &["local/a"]), setup).state;
-    for (level, options, lateness_s, notice) in [
-        (Level::THREE, "gc_grace_seconds = 60", 60, None),
-        (Level::THREE, "gc_grace_seconds = 0", 60, Some("to 60 s; set `lateness` for less")),
-        (Level::THREE, "gc_grace_seconds = 90 AND timestamps = 'bounded'", 90, Some("older writes are refused")),
-        (Level::THREE, "gc_grace_seconds = 90 AND lateness = 5", 5, Some("no effect: gc_grace_seconds")),
-        (Level::THREE, "purge_by = 'deletion_time'", 864_000, None),
-        (Level::TWO, "gc_grace_seconds = 60", 864_000, Some("no effect: gc_grace_seconds")),
+    let state = applied(&cluster(), setup).state;
+    for (options, lateness_s, notice) in [
+        ("gc_grace_seconds = 60", 60, None),
+        ("gc_grace_seconds = 0", 60, Some("to 60 s; set `lateness` for less")),
+        ("gc_grace_seconds = 90 AND timestamps = 'bounded'", 90, Some("older writes are refused")),
+        ("gc_grace_seconds = 90 AND lateness = 5", 5, Some("no effect: gc_grace_seconds")),
+        ("purge_by = 'deletion_time'", 864_000, None),
     ] {
-        let run = applied(&state_at(level), &format!("ALTER TABLE k.t WITH {options}"));
+        let run = applied(&state, &format!("ALTER TABLE k.t WITH {options}"));
         assert_eq!(table(&run.state, "k.t").options.lateness_s, lateness_s, "{options}");
         assert_eq!((run.changes[0], run.notices.len()), (true, usize::from(notice.is_some())), "{options}");
         assert!(notice.is_none_or(|words| run.notices[0].contains(words)), "{:?}", run.notices);
-        let again = applied(&cluster_at(level, &["local/a"]), &shown(&run.state)).state;
+        let again = applied(&cluster(), &shown(&run.state)).state;
         assert_eq!(table(&again, "k.t").options, table(&run.state, "k.t").options);
-    }
-    for text in [
-        "ALTER TABLE k.t WITH lateness = 60",
-        "ALTER TABLE k.t WITH timestamps = 'bounded' AND cdc = false",
-        "CREATE TABLE k.u (a int PRIMARY KEY) WITH purge_by = 'deletion_time'",
-    ] {
-        assert_refused(&state_at(Level::TWO), text, "needs cluster level 3");
     }
 }
 
@@ -247,7 +244,6 @@ fn a_restore_keeps_options_and_renames_an_index_whose_name_is_taken() {
 const REFUSED: &[(&str, &str)] = &[
     ("INSERT INTO k.t (p) VALUES (1b2c3d4e-0000-4000-8000-00000000000a)", "INSERT is not supported"),
     ("BEGIN BATCH UPDATE k.t SET v = 'a'; DELETE FROM k.t; APPLY BATCH", "BATCH is not supported"),
-    ("CREATE MATERIALIZED VIEW k.m AS SELECT * FROM k.t PRIMARY KEY (c, p)", "needs cluster level 3"),
     ("CREATE OR REPLACE FUNCTION k.f () LANGUAGE java AS $$ int a; return a; $$", "functions are not supported"),
     ("DROP AGGREGATE k.a", "aggregates are not supported"),
     ("CREATE TRIGGER x ON k.t USING 'a.B'", "triggers are not supported"),
@@ -354,15 +350,13 @@ fn only_vector_indexes_that_are_created_at_level_4_have_codes() {
         table.options.indexes.iter().any(|index| index.has_codes(table))
     };
     let setup = "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY, n int, e vector<float, 2>)";
-    let [old, new] = [Level::THREE, Level::FOUR].map(|level| applied(&cluster_at(level, &["local/a"]), setup).state);
+    let state = applied(&cluster(), setup).state;
 
-    assert!(!has_codes(&applied(&old, plain).state));
-    assert_refused(&old, &with("exact"), "needs cluster level 4");
-    assert_refused(&new, &with("approximate"), "expected exact or scan");
-    assert_refused(&new, &with("exact").replace("(e)", "(n)"), "needs a vector of floats");
+    assert_refused(&state, &with("approximate"), "expected exact or scan");
+    assert_refused(&state, &with("exact").replace("(e)", "(n)"), "needs a vector of floats");
 
     for (text, is_exact) in [(plain.to_owned(), true), (with("EXACT"), true), (with("scan"), false)] {
-        let state = applied(&new, &text).state;
+        let state = applied(&state, &text).state;
         assert_eq!(has_codes(&state), is_exact, "{text}");
         assert_eq!(shown(&state).contains("'search'"), !is_exact, "{text}");
         assert_eq!(applied(&state, plain).changes, [false], "{text}");
@@ -402,7 +396,7 @@ ALTER TABLE bad ADD w int; ALTER TABLE never ADD w int";
 #[test]
 fn alter_keyspace_starts_one_plan_and_drops_no_region_by_omission() {
     let nodes = ["eu/a", "eu/b", "us/a"];
-    let state = applied(&cluster_at(Level::TWO, &nodes), "CREATE KEYSPACE k; CREATE KEYSPACE l").state;
+    let state = applied(&cluster_of(&nodes), "CREATE KEYSPACE k; CREATE KEYSPACE l").state;
     let alter = |keyspace: &str, factors: &str| format!("ALTER KEYSPACE {keyspace} WITH replication = {{{factors}}}");
     for (factors, words) in [
         ("'eu': 1", "omits region us, which has replicas; add 'us': 1 to keep them, or 'us': 0"),
@@ -419,32 +413,20 @@ fn alter_keyspace_starts_one_plan_and_drops_no_region_by_omission() {
     assert_eq!(*run.state.ring().target_replication(keyspace), BTreeMap::from([("eu".into(), 1)]));
     assert!(keyspace.replication.is_empty() && run.state.keyspace_options(keyspace.id).is_some());
     assert_refused(&run.state, &alter("l", "'eu': 1, 'us': 1"), "a plan is running");
-    let old = applied(&cluster_at(Level::ONE, &nodes), "CREATE KEYSPACE k").state;
-    assert_refused(&old, &text, "needs cluster level 2");
 }
 
 #[test]
-fn level_one_stores_nothing_new() {
+fn omitted_clustering_orders_are_ascending() {
     let plain = "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1};
         CREATE TABLE k.t (p int, c int, d int, PRIMARY KEY (p, c, d),) WITH CLUSTERING ORDER BY (c DESC);
         ALTER TABLE k.t ADD IF NOT EXISTS v int; CREATE TYPE k.u (a list<int>)";
-    let state = applied(&cluster_at(Level::ONE, &["local/a"]), plain).state;
+    let state = applied(&cluster_of(&["local/a"]), plain).state;
     let orders: Vec<Order> = table(&state, "k.t").clustering().map(|(_, order)| order).collect();
     assert_eq!(orders, [Order::Descending, Order::Ascending]);
-    for (text, feature) in [
-        ("CREATE KEYSPACE l WITH durable_writes = true", "storing durable_writes"),
-        ("ALTER KEYSPACE k WITH durable_writes = true", "storing durable_writes"),
-        ("CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = false AND caching = 'ALL'", "storing caching, cdc"),
-        ("CREATE TABLE k.u (a int PRIMARY KEY) WITH timestamps = 'any'", "timestamps = 'any'"),
-        ("ALTER TABLE k.t WITH cdc = false", "storing cdc"),
-        ("CREATE INDEX ON k.t (v)", "declared indexes"),
-    ] {
-        assert_refused(&state, text, &format!("({feature}): needs cluster level 2"));
-    }
 }
 
 #[test]
-fn keys_and_names_that_older_builds_refuse_need_level_3() {
+fn old_entries_with_decimal_keys_or_quoted_type_names_apply_only_from_level_3() {
     let setup = "CREATE KEYSPACE k; CREATE TYPE k.money (amount decimal); CREATE TYPE k.spot (aisle int);
         CREATE TABLE k.t (p int, c frozen<spot>, PRIMARY KEY (p, c))";
     let [old, new] = [Level::TWO, Level::THREE].map(|level| applied(&cluster_at(level, &["local/a"]), setup).state);
@@ -474,16 +456,19 @@ fn keys_and_names_that_older_builds_refuse_need_level_3() {
 }
 
 #[test]
-fn classes_are_stored_only_from_level_3_on() {
+fn classes_are_stored_on_request() {
     let text = "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1};
         CREATE TABLE k.t (a int PRIMARY KEY) WITH compaction = {'class': 'LeveledCompactionStrategy'};
         ALTER TABLE k.t WITH compaction = {'class': 'SizeTieredCompactionStrategy', 'min_threshold': 8}";
-    for (level, is_stored) in [(Level::ONE, false), (Level::TWO, false), (Level::THREE, true)] {
-        let settings = Settings { keeps_classes: true, ..Settings::default() };
-        let DryRun { problems, state, .. } = run_with(&cluster_at(level, &["local/a"]), text, &settings);
+    for keeps_classes in [false, true] {
+        let settings = Settings { keeps_classes, ..Settings::default() };
+        let DryRun { problems, state, .. } = run_with(&cluster(), text, &settings);
         assert_eq!(problems, []);
         let table = table(&state, "k.t");
-        assert_eq!([state.keyspace_options(table.keyspace).is_some(), !table.options.inert.is_empty()], [is_stored; 2]);
+        assert_eq!(
+            [state.keyspace_options(table.keyspace).is_some(), !table.options.inert.is_empty()],
+            [keeps_classes; 2]
+        );
     }
 }
 

@@ -6,7 +6,7 @@ use trefoil_meta::cql::lexer::{Token, words};
 use trefoil_meta::metadata::{ClusterState, Entry, Reason, Refusal};
 use trefoil_model::{NodeId, ViewAction, ViewChange, ViewCondition};
 
-/// The entry to propose. Dropping a view that does not exist needs none, and so no cluster level.
+/// The entry to propose. Dropping a view that does not exist needs none.
 pub(super) fn entry(state: &ClusterState, change: &ViewChange) -> Option<Entry> {
     let is_create = matches!(change.action, ViewAction::Create { .. });
     let is_needed = is_create || !change.is_conditional || state.view_named(&change.keyspace, change.name()).is_some();

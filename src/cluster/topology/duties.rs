@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::DerefMut;
 
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::NodeState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, KeyspaceId, NodeId, Result, Stamp};
@@ -50,7 +50,7 @@ impl<'a> Duties<'a> {
     pub fn of(state: &'a ClusterState, node: NodeId, marks: &Marks) -> Duties<'a> {
         let ring = state.ring();
         // A node that was declared dead by mistake may have the only copy of some writes.
-        let keeps_all = state.level() < Level::TWO || ring.node(node).is_none_or(|own| own.state == NodeState::Down);
+        let keeps_all = ring.node(node).is_none_or(|own| own.state == NodeState::Down);
         let (held, learning, acquired, lost, released) = Default::default();
         let mut duties = Duties { state, held, learning, acquired, lost, released };
 
@@ -123,7 +123,7 @@ impl<'a> Duties<'a> {
             }
             exchange.place(*slice, placement, holders, now);
             // A tombstone whose mutation ID is lost may be on some replicas only, although all have the same IDs.
-            let is_in_doubt = self.state.level() >= Level::TWO && !self.state.names_tell(*slice);
+            let is_in_doubt = !self.state.names_tell(*slice);
             exchange.await_comparison(*slice, is_in_doubt && !merging.contains(&slice.0));
         }
 
@@ -140,9 +140,7 @@ impl<'a> Duties<'a> {
         for node in ring.nodes().filter(|node| node.state == NodeState::Gone) {
             exchange.retire(node.id, Stamp(time.0.saturating_add(RETIREMENT_MARGIN_US)));
         }
-        if self.state.level() >= Level::FIVE {
-            exchange.list_retired_as_ranges();
-        }
+        exchange.list_retired_as_ranges();
 
         let mut kept_s: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
         for (_, stream) in self.state.change_streams() {

@@ -1,4 +1,4 @@
-//! A node's answer to the topology driver and the planner (level 2).
+//! A node's answer to the topology driver and the planner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

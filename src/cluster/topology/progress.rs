@@ -1,4 +1,4 @@
-//! The nodes that the driver is waiting for, as status output shows them (level 2).
+//! The nodes that the driver is waiting for, as status output shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

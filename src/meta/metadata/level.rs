@@ -43,7 +43,6 @@ impl Entry {
     /// The lowest cluster level at which this entry is allowed.
     pub fn level(&self) -> Level {
         match self {
-            // Only gRPC can ask for this below level 3; statements are planned without the class.
             Entry::CreateTable { table, .. } if has_class(&table.options) => {
                 of_options(&table.options).max(Level::THREE)
             }
@@ -140,14 +139,14 @@ impl ClusterState {
     }
 
     /// Refuses an entry that must not enter the log at this level, because an older build could not decode it or would
-    /// apply it differently.
+    /// apply it differently. Below [`Level::RELEASED`] no node serves, and only the entries that let a start raise the
+    /// level are admitted.
     pub fn admit(&self, entry: &Entry) -> Result<(), Refusal> {
-        match entry {
-            Entry::Restored(task) if self.loads.is_first_task_to_end(&self.ring, *task) => {
-                self.require_level(Level::TWO, "finishing a restore on a quorum")
-            }
-            entry => self.require_level(entry.level(), "this change"),
-        }
+        let needed = match entry {
+            Entry::LevelRaised(_) | Entry::Voters(_) | Entry::NodeAddressed(_) => entry.level(),
+            _ => entry.level().max(Level::RELEASED),
+        };
+        self.require_level(needed, "this change")
     }
 
     pub(super) fn raise_level(&mut self, level: Level) -> Verdict {

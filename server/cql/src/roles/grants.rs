@@ -3,7 +3,6 @@
 use trefoil_meta::metadata::{self, Grant, Permit, Right, Scope};
 
 use crate::syntax::{self, Permission, Resource};
-use crate::system::auth::permissions;
 use crate::{Error, Result};
 
 const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
@@ -11,7 +10,7 @@ const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
 /// The permits of a GRANT, with `keyspace` in use. All parts of the schema right become that right.
 pub fn permits_to_grant(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Permit>> {
     let mut permits = Vec::new();
-    for grant in revoked(statement, keyspace)? {
+    for grant in named_grants(statement, keyspace)? {
         if grant.right == Right::Schema && matches!(statement.resource, Resource::AllTables(_)) {
             return Err(Error::invalid(
                 "only SELECT and MODIFY can be granted ON ALL TABLES; grant the others ON KEYSPACE",
@@ -33,7 +32,7 @@ pub fn permits_to_revoke(statement: &syntax::Grant, keyspace: Option<&str>) -> R
     let narrowed = |grant: Grant| {
         named_parts(statement, &grant).filter(|parts| !parts.is_empty()).unwrap_or_else(|| vec![grant.into()])
     };
-    Ok(revoked(statement, keyspace)?.into_iter().flat_map(narrowed).collect())
+    Ok(named_grants(statement, keyspace)?.into_iter().flat_map(narrowed).collect())
 }
 
 /// The parts of `grant` that a statement names; `None` if it names the whole grant.
@@ -46,18 +45,8 @@ fn named_parts(statement: &syntax::Grant, grant: &Grant) -> Option<Vec<Permit>> 
     (grant.right == Right::Schema && !is_whole).then_some(parts)
 }
 
-/// The grants of a GRANT that names only whole rights, as cluster level 2 requires.
-pub fn granted(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Grant>> {
-    let permits = permits_to_grant(statement, keyspace)?;
-    let Some(part) = permits.iter().find(|permit| permit.is_part()) else {
-        return Ok(permits.iter().map(Permit::whole).collect());
-    };
-    let parts = permissions(metadata::Permission::SCHEMA, &part.scope).join(", ");
-    Err(Error::invalid(format!("{parts} are one right; grant them together: GRANT {parts} ON ...")))
-}
-
 /// The grants that include any permission of a statement.
-pub fn revoked(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Grant>> {
+fn named_grants(statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Grant>> {
     let scope = scope(&statement.resource, keyspace)?;
     let mut rights = statement.permissions.iter().map(|permission| right(*permission)).collect::<Result<Vec<_>>>()?;
     if rights.is_empty() {

@@ -10,5 +10,5 @@
 mod grants;
 mod list;
 
-pub use grants::{granted, permits_to_grant, permits_to_revoke, revoked};
+pub use grants::{permits_to_grant, permits_to_revoke};
 pub use list::{list_permissions, list_roles, list_users};

@@ -95,7 +95,7 @@ impl Execution {
         }
 
         let may_search = may_search && select.base.is_none();
-        let pushdown = if may_search { Pushdown::plan(&select, &page, state, &options)? } else { None };
+        let pushdown = if may_search { Pushdown::plan(&select, &page, &options)? } else { None };
         page.is_looked_up = pushdown.as_ref().is_some_and(|it| it.filter.is_indexed);
 
         let Some(cursor) = cursor else { return page.finish(&select, &options, None).map(Step::Done) };

@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use trefoil_cluster::requests::{ElementRange, Filter, Narrowing};
-use trefoil_meta::metadata::Level;
 use trefoil_model::cold::ColdSort;
-use trefoil_model::value::has_decimal_keys;
 use trefoil_model::{ColumnId, ColumnKind, Table, Type};
 
 use super::selection::Selection;
@@ -50,17 +48,14 @@ impl Needs {
     }
 
     /// The ranges in one execution. With an invalid key there are none, and the first row reports the error.
-    pub(super) fn ranges(&self, table: &Table, level: Level, context: &Context<'_>) -> Vec<ElementRange> {
+    pub(super) fn ranges(&self, context: &Context<'_>) -> Vec<ElementRange> {
         let bound = |key: &Term| -> Option<Option<Bytes>> { key.evaluate(context).ok().map(BoundValue::into_option) };
         let range = |(column, [first, last]): &(ColumnId, [Term; 2])| {
             let range = ElementRange { column: *column, first: bound(first)?, last: bound(last)? };
             (range.key_bytes() <= Filter::VALUE_BYTES_MAX).then_some(range)
         };
 
-        // Below level 6, a replica may run a release in which the key 2.5 does not select 2.50.
-        let is_exact = |id: ColumnId| table.column_by_id(id).is_some_and(|column| !has_decimal_keys(&column.ty));
-        let supported = self.ranges.iter().filter(|(id, _)| level >= Level::SIX || is_exact(*id));
-        supported.map(range).collect::<Option<_>>().unwrap_or_default()
+        self.ranges.iter().map(range).collect::<Option<_>>().unwrap_or_default()
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_cluster::coordinator::PagingState;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::varint::{put_bytes, put_varint};
 use trefoil_model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
 
@@ -44,9 +44,6 @@ pub struct Select {
     pub(super) filters_rows: bool,
     /// Identifies the statement in paging states.
     fingerprint: u64,
-    /// Whether its paging states also identify the key of its view, which may be created again with another one.
-    /// Releases before level 4 would refuse such states.
-    pages_by_view_key: bool,
 }
 
 /// How stored rows are grouped into rows of the result.
@@ -120,7 +117,6 @@ impl Select {
             per_partition_limit: bind_limit(&tree.per_partition_limit, "[per_partition_limit]")?,
             filters_rows: filters_rows || nearest.is_some(),
             fingerprint: fingerprint(keyspace, &restrictions, order.direction),
-            pages_by_view_key: state.level() >= Level::FOUR,
             is_distinct: tree.distinct,
             encoder: RowEncoder::new(&selection, &restrictions),
             restrictions,
@@ -182,8 +178,8 @@ impl Select {
     }
 
     /// Whether it finds its rows by an index instead of reading through its token ranges.
-    pub fn is_lookup(&self, state: &ClusterState) -> bool {
-        self.restrictions.uses_index() && matches!(self.grouping, Grouping::None) && state.level() >= Level::THREE
+    pub fn is_lookup(&self) -> bool {
+        self.restrictions.uses_index() && matches!(self.grouping, Grouping::None)
     }
 
     /// The columns of its WHERE clause, of which a lookup uses one.
@@ -259,7 +255,7 @@ impl Select {
         } else if self.system.is_some() || is_cheap {
             return Vec::new();
         } else if restrictions.uses_index() && restrictions.is_scan() && !names_partitions {
-            "this query scans the table, because an index needs cluster level 3 and a value of at most 64 KiB"
+            "this query scans the table, because an index needs a value of at most 64 KiB"
         } else if is_grouped && !restrictions.restricts_partition() {
             "an aggregation without a partition key reads the whole table"
         } else if is_grouped && restrictions.has_partition_in() {
@@ -270,12 +266,12 @@ impl Select {
         vec![format!("{}.{}: {reason}", self.keyspace(), self.table().name)]
     }
 
-    /// The paging state for the client.
+    /// The paging state for the client. It identifies the key of a view, which may be created again with another one.
     pub(super) fn encode_paging(&self, state: &PagingState) -> Bytes {
-        state.encode(if self.pages_by_view_key { self.fingerprint_with_view_key() } else { self.fingerprint })
+        state.encode(self.fingerprint_with_view_key())
     }
 
-    /// Reads a paging state of this statement, from any cluster level.
+    /// Reads a paging state of this statement. One from before cluster level 4 lacks the key of its view.
     pub(super) fn decode_paging(&self, state: &Bytes) -> trefoil_model::Result<PagingState> {
         PagingState::decode(state, self.fingerprint_with_view_key())
             .or_else(|_| PagingState::decode(state, self.fingerprint))

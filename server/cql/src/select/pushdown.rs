@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use trefoil_cluster::requests::{Filter, Narrowing};
-use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::Direction;
 use trefoil_storage::index::Test;
 
@@ -28,21 +27,14 @@ pub(super) struct Pushdown {
 
 impl Pushdown {
     /// Plans the pushdown for a page. Returns `None` if a plain read is better, or required.
-    pub(super) fn plan(
-        select: &Select,
-        page: &Page,
-        state: &ClusterState,
-        options: &Options,
-    ) -> Result<Option<Pushdown>> {
+    pub(super) fn plan(select: &Select, page: &Page, options: &Options) -> Result<Option<Pushdown>> {
         let is_scan = select.is_scan();
         let reads_many_rows =
             is_scan || (select.filters_rows && select.restrictions.clustering_shape() != ClusteringShape::Rows);
-        let may_narrow = state.level() >= Level::FIVE;
-        if !(reads_many_rows || (may_narrow && select.needs.has_ranges()))
+        if !(reads_many_rows || select.needs.has_ranges())
             || page.scope.targets.len() != 1
             || select.order.direction != Direction::Forward
             || options.serial_read.is_some()
-            || state.level() < Level::THREE
         {
             return Ok(None);
         }
@@ -58,12 +50,11 @@ impl Pushdown {
         pushed.truncate(Filter::PREDICATES_MAX);
         let is_complete = pushed.len() == page.predicates.len() + ranges.len();
 
-        let mut narrowing = Narrowing::default();
-        if may_narrow {
-            let may_limit = is_complete && page.may_skip(select);
-            narrowing.rows_per_partition = select.matches_per_partition(page.per_partition).filter(|_| may_limit);
-            narrowing.elements = select.needs.ranges(select.table(), state.level(), &options.context(&meter));
-        }
+        let may_limit = is_complete && page.may_skip(select);
+        let narrowing = Narrowing {
+            rows_per_partition: select.matches_per_partition(page.per_partition).filter(|_| may_limit),
+            elements: select.needs.ranges(&options.context(&meter)),
+        };
         let is_narrowed = narrowing != Narrowing::default();
         // Only a new plain read can skip the rest of a group.
         if pushed.is_empty() && page.nearest.is_none() && !is_narrowed && (!is_scan || page.may_skip(select)) {

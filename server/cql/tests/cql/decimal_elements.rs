@@ -1,16 +1,14 @@
 //! Set elements and map keys with decimals, which statements name by number: 2.5 finds 2.50.
 
-use trefoil_meta::metadata::Level;
-
-use crate::bench::{Bench, Node};
+use crate::bench::Bench;
 
 const SCHEMA: &str = "CREATE TYPE price (amount decimal, unit int);
     CREATE TABLE t (k int, c int, v int, m map<decimal, int>, s set<decimal>, f frozen<map<decimal, int>>,
         p map<frozen<price>, int>, n frozen<set<frozen<tuple<decimal, int>>>>, st set<decimal> STATIC,
         PRIMARY KEY (k, c))";
 
-fn bench_at(level: Level) -> Bench {
-    let mut bench = Bench { node: Node::at_level(level, SCHEMA), ..Bench::new("") };
+fn filled() -> Bench {
+    let mut bench = Bench::new(SCHEMA);
     bench.run(
         "INSERT INTO t (k, c, m, s, f, p, n, st) VALUES (1, 1, {2.50: 77, 3: 78}, {2.50, 3}, {2.50: 77},
             {{amount: 2.50, unit: 1}: 77}, {(1.0, 2), (1.00, 1)}, {2.50, 3}) USING TIMESTAMP 1767225600000000",
@@ -20,8 +18,8 @@ fn bench_at(level: Level) -> Bench {
 
 #[test]
 fn elements_and_slices_are_selected_by_number() {
-    for (level, searches) in [(Level::NEWEST, false), (Level::NEWEST, true), (Level::FIVE, true)] {
-        let mut bench = Bench { searches, ..bench_at(level) };
+    for searches in [false, true] {
+        let mut bench = Bench { searches, ..filled() };
         for (selector, expected) in [
             ("m[2.5]", "77"),
             ("m[2.500]", "77"),
@@ -43,7 +41,7 @@ fn elements_and_slices_are_selected_by_number() {
         ] {
             for clause in ["WHERE k = 1", ""] {
                 let text = format!("SELECT {selector} FROM t {clause}");
-                assert_eq!(bench.rows(&text), [expected], "{text} at level {level}, searches: {searches}");
+                assert_eq!(bench.rows(&text), [expected], "{text}, searches: {searches}");
             }
         }
     }
@@ -51,7 +49,7 @@ fn elements_and_slices_are_selected_by_number() {
 
 #[test]
 fn sets_are_equal_whichever_order_their_scales_give_them() {
-    let mut bench = bench_at(Level::NEWEST);
+    let mut bench = filled();
     assert_eq!(bench.rows("SELECT c FROM t WHERE n = {(1, 1), (1, 2)} ALLOW FILTERING"), ["1"]);
     assert_eq!(bench.rows("UPDATE t SET v = 1 WHERE k = 1 AND c = 1 IF n = {(1, 1), (1, 2)}"), ["true"]);
     assert_eq!(bench.rows("UPDATE t SET v = 1 WHERE k = 1 AND c = 1 IF s = {2.5, 2.50, 3}"), ["true"]);
@@ -78,7 +76,7 @@ fn writes_change_the_element_with_an_equal_key() {
             format!("BEGIN BATCH INSERT INTO t (k, c) VALUES (1, 2) IF NOT EXISTS; {plain} APPLY BATCH");
 
         for text in [plain, conditional, beside_condition] {
-            let mut bench = bench_at(Level::NEWEST);
+            let mut bench = filled();
             bench.node.now_us += 1;
             bench.run(&text);
             assert_eq!(bench.rows(&format!("SELECT {column} FROM t LIMIT 1")), [expected], "{text}");
@@ -88,7 +86,7 @@ fn writes_change_the_element_with_an_equal_key() {
 
 #[test]
 fn a_condition_on_static_columns_holds_beside_a_write_to_an_absent_row() {
-    let mut bench = bench_at(Level::NEWEST);
+    let mut bench = filled();
     let update = "UPDATE t SET m[2.5] = 1 WHERE k = 1 AND c = 9 IF st";
     assert_eq!(bench.rows(&format!("{update} = {{4}}")), ["false, [2.50, 3]"]);
     assert_eq!(bench.rows(&format!("{update} = {{2.5, 3}}")), ["true"]);
@@ -96,7 +94,7 @@ fn a_condition_on_static_columns_holds_beside_a_write_to_an_absent_row() {
 
 #[test]
 fn each_row_of_a_write_keeps_its_own_scale() {
-    let mut bench = bench_at(Level::NEWEST);
+    let mut bench = filled();
     bench.node.now_us += 1;
     bench.run("UPDATE t SET m[2.500] = 0 WHERE k = 1 AND c = 2");
     bench.run("UPDATE t SET m[2.5] = 1 WHERE k = 1 AND c IN (1, 2, 3)");
@@ -123,7 +121,7 @@ fn of_two_equal_keys_reads_prefer_the_exact_one_and_writes_change_both() {
 
 #[test]
 fn a_map_with_too_many_tombstones_to_read_can_be_written() {
-    let mut bench = bench_at(Level::NEWEST);
+    let mut bench = filled();
     bench.run("UPDATE t SET m = m - {10, 11, 12, 13} WHERE k = 1 AND c = 1");
 
     for (text, is_accepted) in [("SELECT m FROM t", false), ("DELETE m[2.5] FROM t", true)] {

@@ -1,14 +1,14 @@
 //! Runs the statements about roles, through the operations of `trefoil role`.
 
 use trefoil_cql::execution::Rows;
-use trefoil_cql::syntax::{self, RoleOptions, RoleStatement};
+use trefoil_cql::syntax::{RoleOptions, RoleStatement};
 use trefoil_cql::{Error, Result, roles, system};
-use trefoil_meta::metadata::{ClusterState, Level, Object, Permission, Permit, Right, Role, RoleAction, Scope};
+use trefoil_meta::metadata::{ClusterState, Object, Permission, Permit, Right, Role, RoleAction, Scope};
 use trefoil_proto::v1;
 use trefoil_proto::v1::change_role_request::Change;
 
 use super::{Executed, StatementAdmin, StatementResult, cql_error, denied};
-use crate::admin::commit::{has_level, latest_state};
+use crate::admin::commit::latest_state;
 use crate::auth::{Call, imported};
 use crate::features::security::admin::roles::NewPassword;
 
@@ -92,7 +92,7 @@ impl StatementAdmin {
             RoleStatement::Revoke(grant) => {
                 self.require_admin(call)?;
                 let state = latest_state(&self.cluster).await.map_err(|error| cql_error(&self.cluster, error))?;
-                self.revoke_from_role(call, &state, &grant.role, to_revoke(&state, grant, keyspace)?).await?
+                self.revoke_from_role(call, &state, &grant.role, roles::permits_to_revoke(grant, keyspace)?).await?
             }
             RoleStatement::GrantRole { role, grantee } => {
                 self.change_as_admin(call, grantee, Change::GrantRole(role.clone())).await?
@@ -130,22 +130,11 @@ impl StatementAdmin {
         name_options(call, name, options);
         self.require_admin(call)?;
 
-        let password = password(&self.cluster.log.state(), options)?;
+        let password = password(options)?;
         let login = match (password.is_some(), options.login) {
             (true, Some(true)) => None,
             (true, _) => Some(false),
-            (false, None) => None,
-            (false, login)
-                if has_level(&self.cluster, Level::THREE).await.map_err(|error| cql_error(&self.cluster, error))? =>
-            {
-                login
-            }
-            (false, Some(false)) => {
-                return Err(Error::invalid(
-                    "LOGIN = false without a password needs cluster level 3; omit it, or finish the upgrade",
-                ));
-            }
-            (false, Some(true)) => None,
+            (false, login) => login,
         };
 
         let mut changed = self.roles.add_role(call, name.to_owned(), password, if_not_exists, login).await;
@@ -174,7 +163,7 @@ impl StatementAdmin {
         if options.superuser.is_some() && (is_own(call, name) || is_inherited) {
             return Err(Error::unauthorized("a role cannot change its own superuser status, or that of its roles"));
         }
-        let password = password(&state, options)?;
+        let password = password(options)?;
         let Some(role) = state.role(name) else {
             return if if_exists { Ok(Vec::new()) } else { Err(unknown(name)) };
         };
@@ -199,7 +188,7 @@ impl StatementAdmin {
         }
 
         // The right is not checked again, because a new password of the caller's own has ended its identity.
-        if options.login == Some(true) && state.level() >= Level::THREE {
+        if options.login == Some(true) {
             let changed = self.roles.change_access(call, name.to_owned(), Change::Login(true)).await;
             warnings.extend(self.role_warnings(changed)?);
         }
@@ -294,14 +283,6 @@ impl StatementAdmin {
     }
 }
 
-/// Below level 3, revoking any part of the schema right revokes all of it.
-fn to_revoke(state: &ClusterState, statement: &syntax::Grant, keyspace: Option<&str>) -> Result<Vec<Permit>> {
-    if state.level() >= Level::THREE {
-        return roles::permits_to_revoke(statement, keyspace);
-    }
-    Ok(roles::revoked(statement, keyspace)?.into_iter().map(Permit::from).collect())
-}
-
 /// Returns those of `permits` that `role` holds, and warnings about the others and about a schema right that it keeps
 /// in part.
 fn held_by(name: &str, role: &Role, permits: Vec<Permit>) -> (Vec<Permit>, Vec<String>) {
@@ -350,10 +331,9 @@ fn unknown(name: &str) -> Error {
 }
 
 /// The new password in a statement's options. It is checked before the first of the statement's changes is made.
-fn password(state: &ClusterState, options: &RoleOptions) -> Result<Option<NewPassword>> {
+fn password(options: &RoleOptions) -> Result<Option<NewPassword>> {
     let Some(hash) = &options.hashed_password else {
         return Ok(options.password.as_ref().map(|secret| NewPassword::Plain(secret.0.clone())));
     };
-    state.require_level(Level::FOUR, "HASHED PASSWORD").map_err(|refusal| Error::invalid(refusal.to_string()))?;
     Ok(Some(NewPassword::Imported(imported::parse(&hash.0).map_err(Error::invalid)?)))
 }

@@ -121,7 +121,7 @@ impl SystemTables {
         }
         let mut warnings = Vec::new();
         let builds = match table.keyspace {
-            system::DISTRIBUTED => Some(view_builds::gather(&self.cluster, &self.questions, &mut warnings).await?),
+            system::DISTRIBUTED => Some(view_builds::gather(&self.cluster, &self.questions, &mut warnings).await),
             _ => None,
         };
 

@@ -20,7 +20,7 @@ use crate::auth::Call;
 use crate::coordinate::traces::FOUND_MAX;
 use crate::features::diagnosis::admin::traces::Traces;
 
-/// One page of a query, of the traces that the caller may see. Below cluster level 3 there are none.
+/// One page of a query, of the traces that the caller may see.
 pub(super) async fn rows(
     tables: &SystemTables,
     call: &Call,
@@ -28,13 +28,12 @@ pub(super) async fn rows(
     select: Arc<Select>,
     options: Options,
 ) -> Result<Rows> {
-    let found = match Traces::new(&tables.questions, call) {
-        Ok(traces) if select.is_scan() => scan(&traces, table).await?,
-        Ok(traces) => {
-            let ids = named_ids(&select, &options)?;
-            traces.with_ids(&ids).await
-        }
-        Err(_) => v1::TraceList::default(),
+    let traces = Traces::new(&tables.questions, call);
+    let found = if select.is_scan() {
+        scan(&traces, table).await?
+    } else {
+        let ids = named_ids(&select, &options)?;
+        traces.with_ids(&ids).await
     };
     if let Some(node) = found.unreachable.first() {
         let kind = ErrorKind::Unavailable { consistency: consistency::number(options.level), required: 1, alive: 0 };

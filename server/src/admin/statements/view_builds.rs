@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use tonic::Status;
-use trefoil_cql::Error;
 use trefoil_cql::system::ViewBuilds;
-use trefoil_meta::metadata::Level;
 use trefoil_model::TableId;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
@@ -24,11 +22,8 @@ pub(in crate::admin) async fn gather(
     cluster: &Cluster,
     questions: &Questions,
     warnings: &mut Vec<String>,
-) -> Result<ViewBuilds, Error> {
+) -> ViewBuilds {
     let state = cluster.state();
-    state
-        .require_level(Level::FOUR, "system_distributed.view_build_status")
-        .map_err(|refusal| Error::invalid(format!("{refusal}; until then, read system.built_views on each node")))?;
 
     let nodes = state.ring().data_nodes().map(|node| node.id).collect();
     let mut builds = ViewBuilds::default();
@@ -43,7 +38,7 @@ pub(in crate::admin) async fn gather(
     if !silent.is_empty() {
         warnings.push(format!("the status is UNKNOWN for nodes that do not answer: {silent:?}; see `trefoil status`"));
     }
-    Ok(builds)
+    builds
 }
 
 /// Answers for this node.

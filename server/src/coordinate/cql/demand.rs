@@ -37,10 +37,9 @@ impl Demand for Incoming {
         self.work.kind()
     }
 
-    fn is_scan(&self, state: &ClusterState, store: &Store) -> bool {
+    fn is_scan(&self, store: &Store) -> bool {
         let Some(select) = self.work.select().filter(|select| select.is_scan()) else { return false };
-        !select.is_lookup(state)
-            || select.restricted_columns().any(|id| store.indexer().awaits_index(select.table().id, id))
+        !select.is_lookup() || select.restricted_columns().any(|id| store.indexer().awaits_index(select.table().id, id))
     }
 
     fn level(&self) -> Option<Consistency> {

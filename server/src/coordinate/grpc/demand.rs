@@ -17,7 +17,7 @@ impl Demand for Operation {
         Kind::of(self)
     }
 
-    fn is_scan(&self, _: &ClusterState, _: &Store) -> bool {
+    fn is_scan(&self, _: &Store) -> bool {
         matches!(self, Operation::Read(read) if matches!(read.target, Some(Target::Scan(_))))
     }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
-use trefoil_meta::metadata::Level;
 use trefoil_model::catch_up::CatchUp;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
@@ -108,9 +107,6 @@ impl ClockAdmin {
             return Ok(survey.status());
         };
 
-        // After a rollback, the first release would find timestamps ahead of its clock on every node.
-        let allowed = self.cluster.state().require_level(Level::TWO, "resuming writes");
-        allowed.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         self.cluster.shared.peers.extend_catch_up(CatchUp::from_bound(Stamp(bound_us), clock::wall_us()));
 
         let end_us = clock::catch_up().end_us;

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, fingerprint, now_s};
-use trefoil_meta::metadata::{Fingerprint, Level};
+use trefoil_meta::metadata::Fingerprint;
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::pacing::backoff;
@@ -199,7 +199,7 @@ impl Certificates {
         loop {
             let state = self.cluster.log.state();
             if let Ok(issuer) = self.issuer().await
-                && self.may_call()
+                && self.check_callers_are_verified().is_ok()
             {
                 let pem = issuer.to_pem();
                 let version = Fingerprint::of(pem.as_bytes());
@@ -238,7 +238,7 @@ impl Certificates {
 
     /// Exchanges issuer keys with `nodes`, and returns those that have answered.
     async fn exchange_keys(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-        nodes.retain(|node| *node != self.cluster.node() && self.may_call());
+        nodes.retain(|node| *node != self.cluster.node() && self.check_callers_are_verified().is_ok());
         let exchange = |node: NodeId| async move {
             let body = CertificateCall { issuer_keys: Some(self.known_keys()), ..CertificateCall::default() };
             match self
@@ -266,10 +266,6 @@ impl Certificates {
         let add = move || known.add(hashes.iter().filter_map(|hash| KeyHash::try_from(&hash[..]).ok()));
         // It fails only if the node is stopping.
         let _ = spawn_blocking(add).await;
-    }
-
-    fn may_call(&self) -> bool {
-        self.cluster.log.state().level() >= Level::TWO && self.check_callers_are_verified().is_ok()
     }
 
     fn is_alive(&self, node: NodeId) -> bool {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tonic::Status;
-use trefoil_meta::metadata::{Entry, Level};
+use trefoil_meta::metadata::Entry;
 use trefoil_model::NodeId;
 use trefoil_model::cold::{ColdSort, CollectMap};
 use trefoil_proto::v1;
@@ -186,7 +186,7 @@ fn describe(changes: &BTreeMap<String, Option<String>>) -> String {
 fn nodes_to_compare(cluster: &Cluster) -> Vec<NodeId> {
     let state = cluster.state();
     let alive = cluster.shared.peers.alive();
-    if state.level() < Level::THREE || !cluster.is_lowest_alive() {
+    if !cluster.is_lowest_alive() {
         return Vec::new();
     }
     members(&state).map(|node| node.id).filter(|node| alive.contains(node)).collect()

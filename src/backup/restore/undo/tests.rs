@@ -318,7 +318,7 @@ fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
     let before = after(&with_table(&[("name", Type::Text)]), &[Entry::LevelRaised(Level::FOUR)]);
     let is_restored = |removal: &[Entry], wrong: &str| {
         let add = vec![ColumnDefinition { name: "name".into(), ty: Type::Text, kind: ColumnKind::Regular }];
-        let drop = before.with_drop_time(Entry::from(AlterTable { drop: vec![wrong.into()], ..alter() }), 1);
+        let drop = Entry::from(AlterTable { drop: vec![wrong.into()], ..alter() }).with_drop_time(1);
         let here = after(&after(&before, removal), &[drop, Entry::from(AlterTable { add, ..alter() })]);
         let plan = planned(&before, &here).unwrap();
         plan.warnings.is_empty() && plan.renumbered.contains_key(&LIVE)
@@ -333,7 +333,7 @@ fn a_column_that_corrects_a_recreated_table_gets_its_old_values() {
 fn a_column_that_was_dropped_from_a_recreated_table_stays_dropped() {
     let (a, b) = (("a", Type::Int), ("b", Type::Int));
     let drop_and_add = |state: &ClusterState, at_us| {
-        let drop = state.with_drop_time(Entry::from(AlterTable { drop: vec!["b".into()], ..alter() }), at_us);
+        let drop = Entry::from(AlterTable { drop: vec!["b".into()], ..alter() }).with_drop_time(at_us);
         let add = vec![ColumnDefinition { name: "b".into(), ty: Type::Int, kind: ColumnKind::Regular }];
         [after(state, std::slice::from_ref(&drop)), after(state, &[drop, Entry::from(AlterTable { add, ..alter() })])]
     };

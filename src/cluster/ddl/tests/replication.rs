@@ -2,7 +2,7 @@
 
 use trefoil_meta::metadata::Level;
 
-use super::{applied, assert_refused, cluster, cluster_at, shown};
+use super::{applied, assert_refused, cluster, cluster_at, cluster_of, shown};
 
 #[test]
 fn strategies_become_factors_per_region() {
@@ -20,7 +20,7 @@ fn strategies_become_factors_per_region() {
         (&two, topology, "", "KEYSPACE k;", "one replica in every zone"),
     ];
     for (nodes, class, rest, expected, notice) in cases {
-        let run = applied(&cluster_at(Level::ONE, nodes), &create(class, rest));
+        let run = applied(&cluster_of(nodes), &create(class, rest));
         assert!(shown(&run.state).contains(expected) && run.notices[0].contains(notice), "{rest}: {:?}", run.notices);
     }
     let refused: [(&[&str], _, _, _); 9] = [
@@ -35,7 +35,7 @@ fn strategies_become_factors_per_region() {
         (&one, "'local': 3", "", "write {'class': 'NetworkTopologyStrategy', 'local': 3}"),
     ];
     for (nodes, class, rest, words) in refused {
-        assert_refused(&cluster_at(Level::ONE, nodes), &create(class, rest), words);
+        assert_refused(&cluster_of(nodes), &create(class, rest), words);
     }
 }
 

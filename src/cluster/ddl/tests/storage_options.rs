@@ -1,17 +1,17 @@
-//! The table options `compression`, `space_goal` and `changes_kept_s`, at and below cluster level 4.
+//! The table options `compression`, `space_goal` and `changes_kept_s`.
 
 use trefoil_meta::metadata::{ClusterState, Level, apply};
 use trefoil_model::storage_options::Compression;
 use trefoil_model::{AlterTable, DdlStatement, OptionChanges};
 
-use super::{applied, assert_refused, cluster_at, shown, table};
+use super::{applied, assert_refused, cluster_of, shown, table};
 
-fn with_table(level: Level) -> ClusterState {
-    applied(&cluster_at(level, &["local/a"]), "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY)").state
+fn with_table() -> ClusterState {
+    applied(&cluster_of(&["local/a"]), "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY)").state
 }
 
 #[test]
-fn any_compression_is_accepted_and_a_known_one_has_an_effect_at_level_4() {
+fn any_compression_is_accepted_and_a_known_one_has_an_effect() {
     for (value, expected) in [
         ("{'class': 'org.apache.cassandra.io.compress.LZ4Compressor'}", Some(Compression::Lz4)),
         ("{'class': 'ZstdCompressor', 'compression_level': 3}", Some(Compression::Zstd)),
@@ -21,55 +21,47 @@ fn any_compression_is_accepted_and_a_known_one_has_an_effect_at_level_4() {
         ("{'enabled': true}", None),
         ("{'class': 'com.example.Own'}", None),
     ] {
-        for level in [Level::THREE, Level::FOUR] {
-            let run = applied(&with_table(level), &format!("ALTER TABLE k.t WITH compression = {value}"));
-            assert_eq!(table(&run.state, "k.t").options.compression(), expected, "{value}");
+        let run = applied(&with_table(), &format!("ALTER TABLE k.t WITH compression = {value}"));
+        assert_eq!(table(&run.state, "k.t").options.compression(), expected, "{value}");
 
-            let is_inert = level < Level::FOUR || value.contains("example");
-            assert_eq!(run.notices.concat().contains("no effect"), is_inert, "{value} at level {level}");
-        }
+        let is_inert = value.contains("example");
+        assert_eq!(run.notices.concat().contains("no effect"), is_inert, "{value}");
     }
 }
 
 #[test]
-fn a_space_goal_needs_level_4_and_is_described() {
-    let state = with_table(Level::FOUR);
+fn a_space_goal_is_checked_and_described() {
+    let state = with_table();
     assert_eq!(table(&state, "k.t").options.space_goal_percent(), Some(150));
 
     for (value, expected) in [("1.15", Some(115)), ("2", Some(200)), ("'off'", None)] {
         let run = applied(&state, &format!("ALTER TABLE k.t WITH space_goal = {value}"));
         assert!(run.notices.is_empty(), "{:?}", run.notices);
-        let copy = applied(&cluster_at(Level::FOUR, &["local/a"]), &shown(&run.state)).state;
+        let copy = applied(&cluster_of(&["local/a"]), &shown(&run.state)).state;
         assert_eq!(table(&copy, "k.t").options.space_goal_percent(), expected);
     }
 
     for value in ["1", "150", "'NaN'", "{'a': 'b'}"] {
         assert_refused(&state, &format!("ALTER TABLE k.t WITH space_goal = {value}"), "from 1.1 to 10, or 'off'");
     }
-    for start in ["ALTER TABLE k.t", "CREATE TABLE k.u (p int PRIMARY KEY)"] {
-        assert_refused(&with_table(Level::THREE), &format!("{start} WITH space_goal = 2"), "needs cluster level 4");
-    }
 }
 
 #[test]
-fn a_change_stream_needs_level_4_and_is_described() {
-    let state = applied(&with_table(Level::FOUR), "ALTER TABLE k.t WITH cdc = false").state;
+fn a_change_stream_is_checked_and_described() {
+    let state = applied(&with_table(), "ALTER TABLE k.t WITH cdc = false").state;
     assert_eq!(state.change_streams().count(), 0);
 
     for kept_s in [0, 5, 2_592_000] {
         let run = applied(&state, &format!("ALTER TABLE k.t WITH changes_kept_s = {kept_s}"));
         assert!(run.notices.is_empty(), "{:?}", run.notices);
 
-        let copy = applied(&cluster_at(Level::FOUR, &["local/a"]), &shown(&run.state)).state;
+        let copy = applied(&cluster_of(&["local/a"]), &shown(&run.state)).state;
         let stream = copy.change_stream(table(&copy, "k.t").id);
         assert_eq!(stream.map(|it| (it.kept_s(), it.is_ready())), (kept_s > 0).then_some((kept_s, true)));
     }
 
     for value in ["4", "2592001", "1.5", "'on'", "{'a': 'b'}"] {
         assert_refused(&state, &format!("ALTER TABLE k.t WITH changes_kept_s = {value}"), "from 5 to 2592000");
-    }
-    for start in ["ALTER TABLE k.t", "CREATE TABLE k.u (p int PRIMARY KEY)"] {
-        assert_refused(&with_table(Level::THREE), &format!("{start} WITH changes_kept_s = 5"), "needs cluster level 4");
     }
     assert_refused(&state, "ALTER MATERIALIZED VIEW k.v WITH changes_kept_s = 5", "a view has no change stream");
 }
@@ -78,7 +70,7 @@ fn a_change_stream_needs_level_4_and_is_described() {
 fn a_change_stream_excludes_periodic_durability() {
     let refusal = "a change stream needs durability = 'commit'";
     let [stream, periodic] = ["changes_kept_s = 60", "durability = 'periodic'"];
-    let state = with_table(Level::FOUR);
+    let state = with_table();
     assert_refused(&state, &format!("CREATE TABLE k.u (p int PRIMARY KEY) WITH {stream} AND {periodic}"), refusal);
 
     for [first, second, undo] in [[stream, periodic, "changes_kept_s = 0"], [periodic, stream, "durability = 'commit'"]]
@@ -93,7 +85,7 @@ fn a_change_stream_excludes_periodic_durability() {
 
 #[test]
 fn a_typed_alteration_sets_the_retention() {
-    let state = with_table(Level::FOUR);
+    let state = with_table();
     let id = table(&state, "k.t").id;
     let set = OptionChanges { changes_kept_s: Some(60), ..OptionChanges::default() };
     let alter = AlterTable { keyspace: "k".into(), name: "t".into(), set, ..AlterTable::default() };
@@ -105,7 +97,7 @@ fn a_typed_alteration_sets_the_retention() {
 
 #[test]
 fn options_that_promise_a_service_are_met_or_refused() {
-    let state = with_table(Level::NEWEST);
+    let state = with_table();
     for (text, words) in [
         ("CREATE TABLE k.u (a int PRIMARY KEY) WITH cdc = true", "set changes_kept_s"),
         ("ALTER TABLE k.t WITH cdc = {'enabled': 'True', 'ttl': 60}", "set changes_kept_s"),

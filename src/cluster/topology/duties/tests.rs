@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::{Birth, Entry, Epoch, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
+use trefoil_meta::metadata::{
+    Birth, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
+};
 use trefoil_meta::ring::{Phase, Zone};
 use trefoil_model::{CreateKeyspace, Identity, MutationName, Vnode, VnodeBits};
 use trefoil_storage::received::ReceivedSet;
@@ -27,11 +29,11 @@ fn next(state: &ClusterState, entry: Entry) -> ClusterState {
 }
 
 /// One vnode on node 1, and node 2 as a spare.
-fn founded(level: Level) -> ClusterState {
+fn founded() -> ClusterState {
     let zone = Zone { region: "r".into(), name: "a".into() };
     let members = vec![Member { zone: zone.clone(), peer_address: "a:1".into(), client_address: "a:2".into() }];
     let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
-    let mut state = birth_at(&birth, level).unwrap();
+    let mut state = birth_at(&birth, Level::RELEASED).unwrap();
     state.add_node(zone, "b:1".into(), "b:2".into());
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
     next(&state, Entry::from(keyspace))
@@ -105,7 +107,7 @@ impl Node {
 
 #[test]
 fn a_learner_withdraws_once_and_freezes_the_watermark_until_it_is_filled() {
-    let first = founded(Level::TWO);
+    let first = founded();
     let [learn, joint, finished] = moved(&first, 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     assert_eq!((new.follow(&first), new.exchange.is_intact(SLICE)), (None, false));
@@ -126,7 +128,7 @@ fn a_learner_withdraws_once_and_freezes_the_watermark_until_it_is_filled() {
 
 #[test]
 fn a_node_that_skips_states_copies_a_returning_vnode_again() {
-    let [learn, joint, finished] = moved(&founded(Level::TWO), 2);
+    let [learn, joint, finished] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     old.follow(&joint);
     let [back, ..] = moved(&finished, 1);
@@ -139,7 +141,7 @@ fn a_node_that_skips_states_copies_a_returning_vnode_again() {
 
 #[test]
 fn a_disk_from_before_or_during_the_copy_counts_as_lost() {
-    let first = founded(Level::TWO);
+    let first = founded();
     let [learn, joint, _] = moved(&first, 2);
     let mut spare = Node::new(2);
     spare.follow(&first);
@@ -162,15 +164,8 @@ fn a_disk_from_before_or_during_the_copy_counts_as_lost() {
 }
 
 #[test]
-fn level_one_writes_no_marks() {
-    let mut spare = Node::new(2);
-    spare.follow(&founded(Level::ONE));
-    assert_eq!(*spare.store.marks(), Marks::default());
-}
-
-#[test]
 fn a_report_that_is_ahead_of_the_state_is_kept_and_a_former_holder_is_ignored() {
-    let first = founded(Level::TWO);
+    let first = founded();
     let [learn, joint, finished] = moved(&first, 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     old.follow(&learn);
@@ -192,7 +187,7 @@ fn a_report_that_is_ahead_of_the_state_is_kept_and_a_former_holder_is_ignored() 
 #[test]
 fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
     let mut own = Node::new(1);
-    own.follow(&founded(Level::TWO));
+    own.follow(&founded());
     let mut set = ReceivedSet::default();
     set.add(MutationName { origin: NodeId(9), incarnation: 5, sequence: 1 });
     own.exchange.own_changed(SLICE, &set, NOW);
@@ -206,7 +201,7 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
 
 #[test]
 fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
-    let [learn, _, finished] = moved(&founded(Level::TWO), 2);
+    let [learn, _, finished] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     let (mut namer, mut set) = (Namer::new(old.id, Stamp(1)).unwrap(), ReceivedSet::default());
     set.add(namer.name(SLICE.0, SLICE.1));
@@ -230,7 +225,7 @@ fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
 
 /// Both nodes in Joint, closed through 100. The new one has reported a mutation that the old one lacks.
 fn joint_with_a_missing_mutation() -> (ClusterState, Node, MutationName) {
-    let [learn, joint, _] = moved(&founded(Level::TWO), 2);
+    let [learn, joint, _] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     new.follow(&learn);
     new.fill();

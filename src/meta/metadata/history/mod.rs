@@ -159,23 +159,19 @@ impl ClusterState {
 }
 
 impl RecordedEntry {
-    /// The entry to propose `now`: a TRUNCATE or DROP gets its time, if the level of `state` can store that.
-    pub fn of_statement(entry: Entry, state: &ClusterState, now: Stamp) -> Entry {
+    /// The entry to propose `now`: a TRUNCATE or DROP gets its time.
+    pub fn of_statement(entry: Entry, now: Stamp) -> Entry {
         match entry {
             Entry::DropKeyspace(_) | Entry::DropTable(_) | Entry::TruncateTable { .. } => {
-                RecordedEntry { at: now, undo: None, entry }.at_level(state.level)
+                Entry::Recorded(Box::new(RecordedEntry { at: now, undo: None, entry }))
             }
             other => other,
         }
     }
 
     /// Like `of_statement`, for an entry that begins a load of an undo.
-    pub fn of_undo(entry: Entry, undo: UndoOf, state: &ClusterState, now: Stamp) -> Entry {
-        RecordedEntry { at: now, undo: Some(undo), entry }.at_level(state.level)
-    }
-
-    fn at_level(self, level: Level) -> Entry {
-        if level >= Level::FIVE { Entry::Recorded(Box::new(self)) } else { self.entry }
+    pub fn of_undo(entry: Entry, undo: UndoOf, now: Stamp) -> Entry {
+        Entry::Recorded(Box::new(RecordedEntry { at: now, undo: Some(undo), entry }))
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each node's restore task has its own ID, derived from the restore's, and [`Entry::Restored`] ends either a whole
-//! restore or one task. A task's entry enters the log only from cluster level 2 on ([`ClusterState::admit`]).
+//! restore or one task.
 //!
 //! **Invariants:**
 //!
@@ -25,10 +25,10 @@ use trefoil_model::{KeyspaceId, NodeId, Result, TableId, Vnode};
 use uuid::Uuid;
 
 use super::{Kind, RunningLoads};
+use crate::metadata::Entry;
 use crate::metadata::apply::{Applied, Verdict};
 use crate::metadata::encoding::parts;
 use crate::metadata::schema::Schema;
-use crate::metadata::{ClusterState, Entry, Level};
 use crate::ring::Ring;
 
 /// A restore that some nodes have loaded and others have not.
@@ -98,12 +98,6 @@ impl RunningLoads {
         Uuid::from_u128(restore.as_u128() ^ raises)
     }
 
-    /// Whether the end of this task would begin a catch-up, which the first release does not support.
-    pub(in crate::metadata) fn is_first_task_to_end(&self, ring: &Ring, task: Uuid) -> bool {
-        let mut untouched = self.iter().filter(|(_, load)| load.progress().is_none());
-        untouched.any(|(restore, _)| ring.nodes().any(|node| task_id(restore, node.id) == task))
-    }
-
     /// Records that the task with this ID is done, and opens the tables if that completes a quorum.
     pub(super) fn end_task(&mut self, ring: &Ring, schema: &Schema, task: Uuid) -> Verdict {
         let nodes: BTreeSet<NodeId> = ring.data_nodes().map(|node| node.id).collect();
@@ -131,13 +125,6 @@ impl RunningLoads {
     /// Forgets dropped tables, and restores that have nothing left to load.
     pub(in crate::metadata) fn forget_finished_catch_ups(&mut self, schema: &Schema) {
         self.forget_finished(|table| schema.tables.contains_key(table));
-    }
-}
-
-impl ClusterState {
-    /// The `absent` nodes without which the restored `tables` cannot open. At level 1 that is all of them.
-    pub fn needed_for_restore(&self, tables: &BTreeSet<TableId>, absent: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        if self.level < Level::TWO { absent.clone() } else { self.needed_for_quorum(tables, absent) }
     }
 }
 

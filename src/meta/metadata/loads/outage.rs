@@ -15,7 +15,7 @@ use trefoil_model::{KeyspaceId, NodeId, TableId};
 use uuid::Uuid;
 
 use super::Kind;
-use crate::metadata::{Applied, ClusterState, Level, Reason, Refusal, Verdict};
+use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict};
 use crate::ring::Replica;
 
 /// The kind of [`crate::metadata::Entry::RestoreOpenedInOutage`].
@@ -52,8 +52,8 @@ impl Outage {
         tables: &BTreeSet<TableId>,
         absent: &BTreeSet<NodeId>,
     ) -> BTreeSet<NodeId> {
-        let for_quorums = state.needed_for_restore(tables, absent);
-        if state.level < Level::FIVE || for_quorums.is_empty() {
+        let for_quorums = state.needed_for_quorum(tables, absent);
+        if for_quorums.is_empty() {
             return for_quorums;
         }
 

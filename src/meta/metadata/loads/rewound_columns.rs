@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use trefoil_model::column_match::ColumnMatch;
 use trefoil_model::{Column, Table, Type, UserType};
 
+use crate::metadata::ClusterState;
 use crate::metadata::refusal::{Reason, Refusal};
-use crate::metadata::{ClusterState, Level};
 
 impl ClusterState {
     /// Compares `source`, a table of the state `then`, with the `live` table that is to get its data. `is_ancestor`
@@ -39,7 +39,6 @@ impl ClusterState {
             return Ok((notes, None));
         }
 
-        self.require_level(Level::FOUR, &format!("rewinding {subject}, whose columns have another order now,"))?;
         notes.push(format!(
             "{subject}: its columns have another order now, so all rows are rewritten before the switch, even with \
              --instant"

@@ -83,13 +83,14 @@ impl Schema {
     }
 }
 
-impl ClusterState {
-    /// Adds the drop time to an entry that drops columns, if the cluster's level can store it.
-    pub fn with_drop_time(&self, mut entry: Entry, now_us: i64) -> Entry {
-        if let Entry::AlterTable { alter, .. } = &mut entry {
-            alter.set.dropped_at_us = (self.level >= Level::THREE && !alter.drop.is_empty()).then_some(now_us);
+impl Entry {
+    /// Adds the drop time to an entry that drops columns.
+    #[must_use]
+    pub fn with_drop_time(mut self, now_us: i64) -> Entry {
+        if let Entry::AlterTable { alter, .. } = &mut self {
+            alter.set.dropped_at_us = (!alter.drop.is_empty()).then_some(now_us);
         }
-        entry
+        self
     }
 }
 

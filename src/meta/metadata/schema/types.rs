@@ -20,11 +20,11 @@ use trefoil_model::{
 };
 
 use super::{KnownTable, Schema, SchemaEditor};
+use crate::metadata::Level;
 use crate::metadata::apply::{Applied, Verdict, absent, already_exists, check_room_for_one, no_keyspace};
 use crate::metadata::encoding::parts;
 use crate::metadata::refusal::{Reason, Refusal};
 use crate::metadata::validate::{self, TYPES_MAX};
-use crate::metadata::{ClusterState, Level};
 
 type Refusable<T> = std::result::Result<T, Refusal>;
 
@@ -266,11 +266,6 @@ impl SchemaEditor<'_> {
         self.schema.types.remove(&(known.keyspace.clone(), known.name.clone()));
         Ok(Applied::Changed)
     }
-}
-
-/// Refuses to rename a field of a type that a view filters by.
-pub(crate) fn keeps_view_filters(state: &ClusterState, ask: &AlterType) -> Refusable<()> {
-    state.schema.keeps_view_filters(ask)
 }
 
 fn subject(keyspace: &str, name: &str) -> String {

@@ -115,20 +115,19 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
 #[test]
 fn in_an_outage_half_of_a_region_suffices_and_other_regions_may_be_down() {
     let restore = begun().restore;
-    let needed = |replication: &[(&str, u32)], level: Level, down: &[u32], failing: &[u32]| {
-        let state = after(&loaded(replication, &[]), 3, &Entry::LevelRaised(level));
+    let needed = |replication: &[(&str, u32)], down: &[u32], failing: &[u32]| {
+        let state = after(&loaded(replication, &[]), 3, &Entry::LevelRaised(Level::RELEASED));
         let outage = Outage::of(&state, restore, &[], |node| !down.contains(&node.0));
         outage.needed(&state, &BTreeSet::from([T]), &nodes(&[down, failing].concat()))
     };
     let both = [("eu", 3), ("us", 1)];
 
-    assert_eq!(needed(&both, Level::FOUR, &[4], &[]), nodes(&[4]));
-    assert_eq!(needed(&both, Level::FIVE, &[3, 4], &[]), nodes(&[]));
-    assert_eq!(needed(&both, Level::FIVE, &[2, 3], &[]), nodes(&[]));
-    assert_eq!(needed(&both, Level::FIVE, &[], &[4]), nodes(&[4]), "a live node is waited for");
-    assert_eq!(needed(&both, Level::FIVE, &[2, 3, 4], &[]), nodes(&[2, 3, 4]), "no region has the data");
-    assert_eq!(needed(&[("eu", 2)], Level::FIVE, &[2], &[]), nodes(&[]));
-    assert_eq!(needed(&[("eu", 2)], Level::FIVE, &[], &[2]), nodes(&[2]));
+    assert_eq!(needed(&both, &[3, 4], &[]), nodes(&[]));
+    assert_eq!(needed(&both, &[2, 3], &[]), nodes(&[]));
+    assert_eq!(needed(&both, &[], &[4]), nodes(&[4]), "a live node is waited for");
+    assert_eq!(needed(&both, &[2, 3, 4], &[]), nodes(&[2, 3, 4]), "no region has the data");
+    assert_eq!(needed(&[("eu", 2)], &[2], &[]), nodes(&[]));
+    assert_eq!(needed(&[("eu", 2)], &[], &[2]), nodes(&[2]));
 }
 
 #[test]

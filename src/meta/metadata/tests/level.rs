@@ -1,6 +1,6 @@
-//! Cluster levels: raising one, what level 1 keeps out of the log, and the encoding.
+//! Cluster levels: raising one, what an old one keeps out of the log, and the encoding.
 
-use super::restore::{after, begun};
+use super::restore::after;
 use super::*;
 
 const RAISE: Entry = Entry::LevelRaised(Level::TWO);
@@ -30,19 +30,18 @@ fn a_refusal_names_the_feature_and_the_command() {
     assert_eq!(birth_at(&seed(), Level::TWO).unwrap().require_level(Level::TWO, "roles"), Ok(()));
 }
 
-/// The first release would ignore the end of one node's task, and its state would differ from then on.
 #[test]
-fn a_restore_finishes_on_a_quorum_only_from_level_2() {
-    let state = after(&birth(&seed()).unwrap(), 1, &create_keyspace("old", &[("eu", 3)]));
-    let state = after(&state, 2, &Entry::from(begun()));
-    let (restore, absent) = (begun().restore, BTreeSet::from([NodeId(3)]));
-    let (task, tables) = (Entry::task_restored(restore, NodeId(1)), &state.loads().closed()[&restore].tables);
-    assert_eq!(state.admit(&task).unwrap_err().reason, Reason::Level);
-    assert_eq!(state.needed_for_restore(tables, &absent), absent);
-    assert_eq!((state.admit(&Entry::Restored(restore)), state.admit(&RAISE)), (Ok(()), Ok(())));
-    let raised = after(&state, 3, &RAISE);
-    assert_eq!(raised.admit(&task), Ok(()));
-    assert_eq!(raised.needed_for_restore(tables, &absent), BTreeSet::new());
+fn below_the_released_level_only_the_raise_is_admitted_but_old_entries_apply() {
+    let create = create_keyspace("old", &[("eu", 3)]);
+    let raise = Entry::LevelRaised(Level::RELEASED);
+    for level in [Level::ONE, Level::FIVE] {
+        let state = birth_at(&seed(), level).unwrap();
+        assert_eq!(state.admit(&create).unwrap_err().reason, Reason::Level);
+        assert_eq!(apply(&state, at(1), &create).1, Ok(Applied::Changed));
+
+        assert_eq!(state.admit(&raise), Ok(()));
+        assert_eq!(after(&state, 1, &raise).admit(&create), Ok(()));
+    }
 }
 
 #[test]

@@ -229,8 +229,7 @@ fn columns_of_another_table_id_must_match_in_name_and_type() {
     // The files of `altered` may still have cells of its dropped third column.
     let more: fn(&mut Vec<ColumnDefinition>) = |columns| columns.push(column("more", Type::Int, ColumnKind::Regular));
     for (from, edit) in [(&altered, more), (&then, |columns| columns.swap(2, 3))] {
-        assert_eq!(recreated(from, edit).unwrap_err().reason, Reason::Level);
-        let notes = recreated(&run(from.clone(), &[Entry::LevelRaised(Level::FOUR)]), edit).unwrap();
+        let notes = recreated(from, edit).unwrap();
         assert!(notes.concat().contains("all rows are rewritten"), "{notes:?}");
     }
     // A key column with an ID that the earlier table never used is not an added column.

@@ -20,7 +20,7 @@ pub struct Bench {
     pub node: Node,
     /// How often a SELECT has waited for reads.
     pub waits: usize,
-    /// Whether SELECT lets the replica filter, as the server does from cluster level 3 on.
+    /// Whether SELECT lets the replica filter, as the server does.
     pub searches: bool,
     /// The clock of all executions.
     pub cpu_clock: Option<CpuClock>,

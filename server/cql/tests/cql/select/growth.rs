@@ -2,20 +2,19 @@
 
 use proptest::prelude::{ProptestConfig, proptest};
 use trefoil_cql::execution::BoundValue;
-use trefoil_meta::metadata::Level;
 
-use crate::bench::{Bench, Node, lines};
+use crate::bench::{Bench, lines};
 
 const TABLE: &str = "CREATE TABLE t (k int, g int, c int, s int STATIC, v int, m map<int, int>, e set<int>, \
     sm map<int, int> STATIC, PRIMARY KEY (k, g, c))";
 
-fn searching(level: Level) -> Bench {
-    Bench { node: Node::at_level(level, TABLE), searches: true, ..Bench::new("") }
+fn searching() -> Bench {
+    Bench { searches: true, ..Bench::new(TABLE) }
 }
 
 /// Six partitions of `size` rows in two groups.
 fn filled(size: u32) -> Bench {
-    let mut bench = searching(Level::NEWEST);
+    let mut bench = searching();
     for k in 0..6 {
         let insert = |c| format!("INSERT INTO t (k, g, c, s, v) VALUES ({k}, {}, {}, {k}, {});", c % 2, c / 2, c % 10);
         bench.run(&format!("BEGIN UNLOGGED BATCH {} APPLY BATCH", (0..size).map(insert).collect::<String>()));
@@ -70,7 +69,7 @@ fn no_limit_reads_more_from_partitions_of_ten_times_the_size() {
 #[test]
 fn a_selection_returns_no_more_from_collections_of_a_hundred_times_the_size() {
     let mut benches = [20, 2_000].map(|size| {
-        let mut bench = searching(Level::NEWEST);
+        let mut bench = searching();
         add_collections(&mut bench, size);
         bench
     });
@@ -102,7 +101,7 @@ proptest! {
         writes in proptest::collection::vec((0..9usize, 0..2i32, 0..3i32, -2..3i32), 1..40),
         key in -2..3i32,
     ) {
-        let mut benches = [Level::FOUR, Level::NEWEST].map(searching);
+        let mut benches = [Bench::new(TABLE), searching()];
         for bench in &mut benches {
             for (kind, k, c, at) in &writes {
                 let row = format!("WHERE k = {k} AND g = 0 AND c = {c}");

@@ -13,7 +13,7 @@ const PACKAGE: &str = "class: org.apache.cassandra";
 fn drop_columns(world: &mut World, names: &[&str]) {
     let drop = names.iter().map(ToString::to_string).collect();
     let alter = AlterTable { keyspace: "ks".into(), name: "t".into(), drop, ..AlterTable::default() };
-    let entry = world.state.with_drop_time(Entry::from(alter), 5_000_000);
+    let entry = Entry::from(alter).with_drop_time(5_000_000);
     world.apply(&entry).unwrap();
 }
 

@@ -37,13 +37,6 @@ fn permissions_become_rights() {
 }
 
 #[test]
-fn at_level_2_the_schema_right_is_granted_and_revoked_whole() {
-    let RoleStatement::Grant(statement) = parse("GRANT DROP ON KEYSPACE k TO r") else { panic!() };
-    assert!(roles::granted(&statement, None).unwrap_err().message.contains("GRANT CREATE, ALTER, DROP ON"));
-    assert_eq!(roles::revoked(&statement, None).unwrap()[0].to_string(), "schema on keyspace k");
-}
-
-#[test]
 fn a_grant_that_would_give_more_than_in_cassandra_is_refused() {
     for (text, words) in [
         ("GRANT CREATE ON k.t TO r", "ON KEYSPACE"),

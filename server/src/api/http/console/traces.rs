@@ -20,7 +20,7 @@ pub(super) async fn list(
     Extension(caller): Extension<Arc<Call>>,
 ) -> Result<Response, Failure> {
     let (call, (backend, _permit)) = (caller.begin("GET /console/api/traces"), console.admit()?);
-    let traces = Traces::new(&backend.admin.questions, &call)?;
+    let traces = Traces::new(&backend.admin.questions, &call);
     let record = call.record(None);
     let list = traces.list(0).await;
     record.finish(outcome_name(list.as_ref().map_or_else(Status::code, |_| Code::Ok)));
@@ -35,7 +35,7 @@ pub(super) async fn show(
     Path(id): Path<String>,
 ) -> Result<Response, Failure> {
     let (call, (backend, _permit)) = (caller.begin("GET /console/api/traces/ID"), console.admit()?);
-    let traces = Traces::new(&backend.admin.questions, &call)?;
+    let traces = Traces::new(&backend.admin.questions, &call);
     let record = call.record(None);
     let trace = traces.get(&id).await;
     record.finish(outcome_name(trace.as_ref().map_or_else(Status::code, |_| Code::Ok)));

@@ -43,7 +43,7 @@ impl Questions {
     }
 
     /// Asks all `nodes` concurrently, and passes each answer to `take` when it arrives. Returns the nodes in ascending
-    /// order, each with the reason if it did not answer within `time`. Below cluster level 3 only this node answers.
+    /// order, each with the reason if it did not answer within `time`.
     pub(crate) async fn ask_all<A: Message + Default>(
         &self,
         nodes: Vec<NodeId>,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, PartitionKey, Table, TableId, Token};
 use trefoil_proto::convert::schema::{table_id, table_id_to_model};
 use trefoil_proto::convert::types::result_column;
@@ -36,8 +36,6 @@ impl DiagnosisAdmin {
     /// Samples the requests of the named nodes, or of all. A node that fails is listed with its error.
     pub(crate) async fn top(&self, request: v1::TopRequest) -> Result<v1::TopResponse, Status> {
         let before = self.cluster.state();
-        let refusal = before.require_level(Level::TWO, "sampling requests");
-        refusal.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let duration = duration_of(&request)?;
         let limit = limit_of(&request)?;
 

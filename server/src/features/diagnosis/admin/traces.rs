@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tonic::Status;
-use trefoil_meta::metadata::{Level, Object, Right};
+use trefoil_meta::metadata::{Object, Right};
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
 use trefoil_proto::v1;
@@ -29,13 +29,10 @@ pub(crate) struct Traces<'a> {
 }
 
 impl<'a> Traces<'a> {
-    /// Fails below cluster level 3.
-    pub(crate) fn new(questions: &'a Questions, call: &Call) -> Result<Traces<'a>, Status> {
-        let refusal = questions.cluster.state().require_level(Level::THREE, "tracing");
-        refusal.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+    pub(crate) fn new(questions: &'a Questions, call: &Call) -> Traces<'a> {
         let own = call.role().map(|role| role.to_string()).unwrap_or_default();
         let role = (!call.may(Right::Admin, Object::Cluster)).then_some(own);
-        Ok(Traces { questions, role, parent_trace_id: String::new() })
+        Traces { questions, role, parent_trace_id: String::new() }
     }
 
     /// Keeps only the traces whose `traceparent` has this trace ID, unless it is 0.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use trefoil_meta::metadata::Level;
 use trefoil_meta::ring::Ring;
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
@@ -58,14 +57,12 @@ impl History {
             let state = self.cluster.state();
             TABLES.rotate(clock::now(), |table| state.table(table).is_some());
 
-            if state.level() >= Level::THREE {
-                let chosen = keeper_of(state.ring(), self.cluster.node(), &self.cluster.shared.peers.alive());
-                let latest = (chosen == keeper).then_some(sample);
-                keeper = match chosen {
-                    Some(node) => self.send_copy(node, latest).await.then_some(node),
-                    None => None,
-                };
-            }
+            let chosen = keeper_of(state.ring(), self.cluster.node(), &self.cluster.shared.peers.alive());
+            let latest = (chosen == keeper).then_some(sample);
+            keeper = match chosen {
+                Some(node) => self.send_copy(node, latest).await.then_some(node),
+                None => None,
+            };
         }
     }
 

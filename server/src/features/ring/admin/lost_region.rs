@@ -9,9 +9,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use trefoil_backup::objects::KeyspaceReach;
-use trefoil_meta::metadata::{
-    ClusterState, Entry, HistoryChange, Level, Loss, LossCause, RecordedEntry, Refusal, apply,
-};
+use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Loss, LossCause, RecordedEntry, Refusal, apply};
 use trefoil_meta::ring::Factors;
 use trefoil_model::{DropKeyspace, Keyspace, NodeId, Stamp};
 use trefoil_proto::v1;
@@ -39,11 +37,8 @@ impl Planner {
     ) -> Result<(Vec<Entry>, Planned), Refusal> {
         let state = &*self.state;
         let name = &remove.name;
-        if remove.drop_keyspaces {
-            state.require_level(Level::FIVE, "dropping keyspaces with their region")?;
-        }
         let is_dead = !state.ring().members().any(|node| node.zone.region == *name && self.is_alive(node.id));
-        if state.level() < Level::FIVE || !is_dead {
+        if !is_dead {
             return self.plan_keeping_copies(goal);
         }
 
@@ -65,7 +60,7 @@ impl Planner {
         let mut entries = vec![Entry::History(HistoryChange::Lost { loss })];
         for keyspace in &doomed {
             let drop = Entry::DropKeyspace(DropKeyspace { name: keyspace.name.clone(), if_exists: true });
-            entries.push(RecordedEntry::of_statement(drop, state, now));
+            entries.push(RecordedEntry::of_statement(drop, now));
         }
 
         let mut after = state.clone();
@@ -140,7 +135,6 @@ impl RingAdmin {
         let state = self.cluster.state();
         let region = &request.region;
         caller.about(format_args!("region {region:.60}"));
-        state.require_level(Level::FIVE, "salvaging a region").map_err(|refusal| refused(refusal.to_string()))?;
         if state.ring().region(region).is_none() {
             return Err(refused(format!(
                 "there is no region {region:.60}; only one that is in the ring can be salvaged"

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use trefoil_cluster::topology::Goal;
 use trefoil_cluster::topology::last_copies::LastCopies;
-use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
+use trefoil_meta::metadata::{ClusterState, Entry, Epoch, Refusal, TopologyChange};
 use trefoil_model::Stamp;
 use trefoil_proto::v1;
 
@@ -125,7 +125,6 @@ impl RingAdmin {
 
     /// Observes all members, and catches up with the newest of their states.
     async fn planner(&self, with_sizes: bool) -> Result<Planner, Status> {
-        self.cluster.log.state().require_level(Level::TWO, "changing the ring").map_err(refusal)?;
         let observations = self.driver.observe(with_sizes).await;
         let newest = observations.values().map(|observation| observation.epoch).max().unwrap_or_default();
         let state = self.state_at(newest).await?;

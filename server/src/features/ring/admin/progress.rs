@@ -3,7 +3,7 @@
 use tokio::time::timeout;
 use trefoil_cluster::liveness::{State, View};
 use trefoil_cluster::topology::{Wait, Waiting};
-use trefoil_meta::metadata::{ClusterState, Level, Plan, PlanOutcome};
+use trefoil_meta::metadata::{ClusterState, Plan, PlanOutcome};
 use trefoil_meta::ring::{NodeState, Phase};
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
@@ -36,7 +36,7 @@ impl RingAdmin {
         let is_busy = status.running.is_some() || !status.lost.is_empty();
         let is_alive = |node: NodeId| self.cluster.shared.peers.alive().contains(&node);
         // The driver may also be waiting to replace a dead node by itself.
-        let may_wait = is_busy || (state.level() >= Level::TWO && state.ring().data_nodes().any(|it| !is_alive(it.id)));
+        let may_wait = is_busy || state.ring().data_nodes().any(|it| !is_alive(it.id));
         if !may_wait {
             return status;
         }

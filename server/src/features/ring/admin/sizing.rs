@@ -6,12 +6,12 @@ use tokio::time::timeout;
 use tonic::Status;
 use trefoil_cluster::topology::Driver;
 use trefoil_cluster::topology::sizing::{Census, Obstacle, ZoneCensus};
-use trefoil_meta::metadata::{ClusterState, DeclaredSize, Entry, Level, SizeChange};
+use trefoil_meta::metadata::{ClusterState, DeclaredSize, Entry, SizeChange};
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
 use trefoil_proto::v1;
 
-use super::{RingAdmin, refusal};
+use super::RingAdmin;
 use crate::admin::commit::latest_state;
 use crate::admin::fan_out::REPORT_TIMEOUT;
 use crate::admin::names::known_node;
@@ -29,7 +29,6 @@ impl RingAdmin {
         request: v1::SetRingTargetRequest,
     ) -> Result<v1::RingStatus, Status> {
         let state = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?;
-        state.require_level(Level::SIX, "a target for the ring").map_err(refusal)?;
 
         let mut regions: BTreeSet<String> = state.ring().owners().keys().map(|zone| zone.region.clone()).collect();
         if !request.region.is_empty() {
@@ -74,7 +73,6 @@ impl RingAdmin {
 
     pub(crate) async fn park(&self, call: &Call, request: v1::ParkRequest) -> Result<v1::RingStatus, Status> {
         let state = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?;
-        state.require_level(Level::SIX, "parking a spare").map_err(refusal)?;
         call.about(format_args!("{} nodes {:?}", if request.unpark { "unpark" } else { "park" }, request.nodes));
 
         let nodes: BTreeSet<NodeId> =

@@ -4,7 +4,7 @@
 //! ```text
 //!  CALL_KIND_OBSERVE             one byte, 1 to ask for sizes  ─►  Observation
 //!  CALL_KIND_TOPOLOGY_PROGRESS   empty                         ─►  Progress
-//!                                the byte 1, from level 6 on   ─►  RingTargetDelay
+//!                                the byte 1                    ─►  RingTargetDelay
 //! ```
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use tonic::Status;
 use trefoil_cluster::topology::sizing::{Delay, Situation, Sizer};
 use trefoil_cluster::topology::{self, Limits, Observation, Observations, Progress};
 use trefoil_meta::events::Topic;
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Plan, TopologyChange};
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Plan, TopologyChange};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1::{CallKind, RingTargetDelay};
@@ -141,11 +141,11 @@ impl Driver {
         }
     }
 
-    /// The observations of all members that answer. There are none below cluster level 2.
+    /// The observations of all members that answer.
     pub(crate) async fn observe(&self, with_bytes: bool) -> Observations {
         let state = self.cluster.state();
         let alive = BTreeSet::clone(&self.cluster.shared.peers.alive());
-        let members = state.expected_members(&alive).filter(|_| state.level() >= Level::TWO);
+        let members = state.expected_members(&alive);
         let calls: Vec<_> = members.map(|node| self.observe_one(node.id, with_bytes)).collect();
         join_all(calls).await.into_iter().flatten().collect_map()
     }
@@ -165,9 +165,6 @@ impl Driver {
 
     /// The leader's latest progress, or why it is unknown.
     pub(crate) async fn progress(&self) -> Result<Progress, String> {
-        if self.cluster.state().level() < Level::TWO {
-            return Ok(Progress::default());
-        }
         let (leader, answer) = self.ask_leader(Bytes::new()).await?;
         Progress::decode(answer).map_err(|error| format!("node {}: {error}", leader.0))
     }

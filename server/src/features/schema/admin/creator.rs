@@ -5,20 +5,16 @@ use std::sync::Arc;
 
 use trefoil_cluster::ddl::{self, RegionMap};
 use trefoil_meta::cql::{Problem, Script, Statement};
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Refusal, apply};
+use trefoil_meta::metadata::{ClusterState, Entry, Refusal, apply};
 use trefoil_model::TableId;
 use uuid::Uuid;
 
 /// The entry with the grants for `creator`, if it creates a keyspace or table.
-pub(super) fn with_creator(creator: Option<&Arc<str>>, state: &ClusterState, entry: Entry) -> Result<Entry, Refusal> {
+pub(super) fn with_creator(creator: Option<&Arc<str>>, entry: Entry) -> Entry {
     let creates = matches!(entry, Entry::CreateKeyspace { .. } | Entry::CreateTable { .. });
-    let Some(role) = creator.filter(|_| creates) else { return Ok(entry) };
-
-    match state.require_level(Level::FOUR, "granting rights to a creator (auth.cassandra_rights)") {
-        Ok(()) => Ok(Entry::CreatedBy { role: role.to_string(), creation: Box::new(entry) }),
-        // Nothing is granted on an object that exists.
-        Err(_) if apply(state, state.epoch(), &entry).1? == Applied::AlreadySo => Ok(entry),
-        Err(refusal) => Err(refusal),
+    match creator.filter(|_| creates) {
+        Some(role) => Entry::CreatedBy { role: role.to_string(), creation: Box::new(entry) },
+        None => entry,
     }
 }
 
@@ -40,7 +36,7 @@ impl CreatorRun {
             let plan = ddl::plan(&item.statement, &state, regions, TableId(Uuid::new_v4()));
             let Some(entry) = plan.ok().and_then(|plan| plan.entry) else { continue };
 
-            match with_creator(Some(role), &state, entry.clone()).and_then(|entry| after(&state, &entry)) {
+            match after(&state, &with_creator(Some(role), entry.clone())) {
                 Ok(next) => state = next,
                 Err(refusal) => {
                     let Ok(next) = after(&state, &entry) else { continue };

@@ -73,10 +73,9 @@ impl SchemaAdmin {
         allowed.map_err(v1::Error::invalid)?;
         let removals = Removals::checked(&self.cluster, &[&Statement::Plain(statement.clone())], timeout).await?;
 
-        let change = with_creator(call.creator(), &self.cluster.log.state(), entry(statement));
-        let change = change.map_err(|refusal| refused(refusal.into(), &self.cluster.log.state()))?;
+        let change = with_creator(call.creator(), entry(statement));
         // A proposed entry may commit even if the caller disconnects. The proposal is awaited anyway.
-        let proposed = self.cluster.log.propose(self.dated(change), timeout).await;
+        let proposed = self.cluster.log.propose(dated(change), timeout).await;
         let proposed = proposed.map_err(|error| failure(error, names, &self.cluster.log.state()))?;
 
         removals.confirm(proposed.epoch).await?;
@@ -86,13 +85,6 @@ impl SchemaAdmin {
             epoch: Some(epoch_to_proto(proposed.epoch)),
             nodes_behind: behind.into_iter().map(|node| node.0).collect(),
         })
-    }
-
-    /// Adds the current time to an entry that removes data or drops columns.
-    pub(crate) fn dated(&self, entry: Entry) -> Entry {
-        let state = self.cluster.log.state();
-        let now_us = clock::wall_us();
-        RecordedEntry::of_statement(state.with_drop_time(entry, now_us), &state, Stamp(now_us))
     }
 
     /// Describes the keyspaces, tables and types that the request names, or all that the caller may see.
@@ -109,6 +101,12 @@ impl SchemaAdmin {
         access::hide_schema(call, &state, &mut schema);
         Ok(schema)
     }
+}
+
+/// Adds the current time to an entry that removes data or drops columns.
+fn dated(entry: Entry) -> Entry {
+    let now_us = clock::wall_us();
+    RecordedEntry::of_statement(entry.with_drop_time(now_us), Stamp(now_us))
 }
 
 /// The metadata entry for a statement. The ID of a new or truncated table is generated here, once for all nodes.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tonic::Code;
 use trefoil_cluster::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
 use trefoil_meta::cql::{Item, Problem, Script, Statement};
-use trefoil_meta::metadata::{Applied, ClusterState, Entry, Level, Object, Permission, Refusal};
-use trefoil_model::{DdlStatement, InertOptions, TableId, ViewAction};
+use trefoil_meta::metadata::{Applied, ClusterState, Entry, Object, Permission, Refusal};
+use trefoil_model::{DdlStatement, TableId, ViewAction};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::creator::{CreatorRun, base_table, with_creator};
 use super::removals::Removals;
-use super::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, SchemaAdmin, failure};
+use super::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, SchemaAdmin, dated, failure};
 use crate::admin::access;
 use crate::admin::commit::{applied_everywhere, latest_state};
 use crate::auth::{Call, Denial};
@@ -119,22 +119,16 @@ impl SchemaAdmin {
         Ok(response)
     }
 
-    /// Whether planning leaves out the parts of a statement that this node's metadata shows to be done, or to need a
-    /// higher cluster level. The metadata log never sees those, so the metadata must be current.
+    /// Whether planning leaves out the parts of a statement that this node's metadata shows to be done. The
+    /// metadata log never sees those, so the metadata must be current.
     pub(crate) fn may_skip_work(&self, statement: &Statement, regions: &RegionMap) -> bool {
-        let state = self.cluster.log.state();
-        let may_drop = |inert: &InertOptions| !inert.is_empty() && state.level() < Level::THREE;
-
         match statement {
-            Statement::Plain(DdlStatement::CreateTable(create)) => may_drop(&create.options.inert),
             Statement::AlterKeyspace { .. } => true,
-            Statement::AlterTable { conditional, inert, .. } => *conditional || may_drop(inert),
+            Statement::AlterTable { conditional, .. } => *conditional,
             Statement::AlterType { if_exists, conditional, .. } => *if_exists || *conditional,
             Statement::View(change) => change.is_conditional && !matches!(change.action, ViewAction::Create { .. }),
-            Statement::CreateKeyspace { inert, .. } => {
-                may_drop(inert)
-                    || ddl::plan(statement, &state, regions, new_id()).is_ok_and(|plan| plan.entry.is_none())
-            }
+            Statement::CreateKeyspace { .. } => ddl::plan(statement, &self.cluster.log.state(), regions, new_id())
+                .is_ok_and(|plan| plan.entry.is_none()),
             _ => false,
         }
     }
@@ -198,15 +192,15 @@ impl SchemaAdmin {
         let plan = || -> Result<Option<Entry>, Refusal> {
             let state = self.cluster.log.state();
             let entry = ddl::plan(statement, &state, regions, id)?.entry;
-            entry.map(|entry| with_creator(call.creator(), &state, entry)).transpose()
+            Ok(entry.map(|entry| with_creator(call.creator(), entry)))
         };
 
         let Some(first) = plan()? else { return Ok(false) };
-        let mut proposed = self.cluster.log.propose(self.dated(first.clone()), PROPOSE_TIMEOUT).await;
+        let mut proposed = self.cluster.log.propose(dated(first.clone()), PROPOSE_TIMEOUT).await;
         if matches!(proposed, Err(ProposeError::Refused(_))) {
             let Some(second) = plan()? else { return Ok(false) };
             if second != first {
-                proposed = self.cluster.log.propose(self.dated(second), PROPOSE_TIMEOUT).await;
+                proposed = self.cluster.log.propose(dated(second), PROPOSE_TIMEOUT).await;
             }
         }
 

@@ -88,7 +88,6 @@ impl JoinAdmin {
 
         let state = self.cluster.log.state();
         let refused = |error: ProposeError| schema::admin::refused(error, &state).into_status();
-        state.require_level(Level::TWO, "adding nodes").map_err(|refusal| refused(refusal.into()))?;
 
         let mut authority = None;
         if let Some(certificates) = &self.join_context()?.certificates {
@@ -161,8 +160,6 @@ impl JoinAdmin {
     pub(crate) async fn join(&self, auth: &Auth, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
         let state = self.cluster.log.state();
         let context = self.join_context()?;
-        let level = state.require_level(Level::TWO, "adding nodes");
-        level.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
 
         let token = token::parse(&request.token).map_err(Status::invalid_argument)?;
         let key = Fingerprint::of(&request.public_key);
@@ -174,7 +171,7 @@ impl JoinAdmin {
             let text = "the key in this data directory is revoked; empty the directory to join as a new node";
             return Err(Status::permission_denied(text));
         }
-        self.check_can_admit(&state, Level::announced(request.level_max))?;
+        self.check_can_admit(&state, Level(request.level_max))?;
 
         let regions: BTreeSet<&String> = state.ring().data_nodes().map(|node| &node.zone.region).collect();
         let regions = regions.into_iter().cloned().collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::Code;
 use trefoil_certs::{format_time, now_s};
 use trefoil_meta::metadata::{
-    CertificateChange, Entry, Level, Object, PasswordHash, Permit, Right, Role, RoleAction, RoleChange,
+    CertificateChange, Entry, Object, PasswordHash, Permit, Right, Role, RoleAction, RoleChange,
 };
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1;
@@ -13,7 +13,7 @@ use trefoil_proto::v1::change_role_request::Change;
 
 use super::certificates;
 use super::join::JoinAdmin;
-use crate::admin::commit::{commit_everywhere, has_level};
+use crate::admin::commit::commit_everywhere;
 use crate::auth::{Call, Secret, remedy};
 use crate::cluster::Cluster;
 
@@ -47,7 +47,7 @@ impl RoleAdmin {
         RoleAdmin { cluster, joins }
     }
 
-    /// Creates a role. `login` needs cluster level 3.
+    /// Creates a role.
     pub(crate) async fn create_role(
         &self,
         call: &Call,
@@ -82,8 +82,7 @@ impl RoleAdmin {
         Ok(changed)
     }
 
-    /// Drops a role. With TLS and from cluster level 3 on, its certificates will not identify a later role of the same
-    /// name.
+    /// Drops a role. With TLS, its certificates will not identify a later role of the same name.
     pub(crate) async fn drop_role(&self, call: &Call, request: v1::DropRoleRequest) -> Changed {
         let v1::DropRoleRequest { role, if_exists } = request;
         call.about(format_args!("role {role}"));
@@ -91,7 +90,7 @@ impl RoleAdmin {
             return Err(keeps_all_rights("drop", &role));
         }
 
-        if self.cluster.shared.peers.transport().tls().is_none() || !has_level(&self.cluster, Level::THREE).await? {
+        if self.cluster.shared.peers.transport().tls().is_none() {
             return self.change_role(call, role, RoleAction::Drop { if_exists }).await;
         }
 

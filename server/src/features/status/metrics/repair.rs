@@ -1,7 +1,7 @@
 //! Metrics of repair jobs. They come from the metadata, so all nodes report the same.
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
-use trefoil_meta::metadata::{ClusterState, Level, RepairMode};
+use trefoil_meta::metadata::{ClusterState, RepairMode};
 use trefoil_model::{Stamp, TableId};
 
 use crate::coordinate::Shared;
@@ -57,7 +57,7 @@ fn changes_age_us(state: &ClusterState, table: TableId, now: Stamp) -> Option<i6
 fn is_incremental_due(state: &ClusterState) -> bool {
     let schedule = state.repairs().schedule();
     let has_audits = schedule.enabled && schedule.mode == RepairMode::Audit;
-    has_audits && state.level() >= Level::SIX && state.needs_incremental_audit()
+    has_audits && state.needs_incremental_audit()
 }
 
 pub(super) fn describe() {
@@ -68,6 +68,6 @@ pub(super) fn describe() {
     describe_gauge!(OPEN_JOBS, "Repair jobs that are running, queued or paused");
     describe_gauge!(CHANGES_AGE, Unit::Seconds, "Longest time that a table has had no incremental or full proof");
     describe_gauge!(INCREMENTAL_DUE, "1 if the next night will run an incremental audit");
-    describe_counter!(HEALED_ROWS, "Rows that the cluster's ended repair jobs have healed, from level 6");
-    describe_counter!(FAILED_JOBS, "Repair jobs that ended not proven, or differing without a dry run, from level 6");
+    describe_counter!(HEALED_ROWS, "Rows that the cluster's ended repair jobs have healed");
+    describe_counter!(FAILED_JOBS, "Repair jobs that ended not proven, or differing without a dry run");
 }

@@ -11,7 +11,7 @@ fn at_level_5() -> ClusterState {
 }
 
 fn removing(state: &ClusterState, entry: Entry) -> ClusterState {
-    after(state, &[RecordedEntry::of_statement(entry, state, AT)])
+    after(state, &[RecordedEntry::of_statement(entry, AT)])
 }
 
 fn removals(state: &ClusterState) -> Vec<Removal> {
@@ -25,9 +25,9 @@ fn truncated_twice() -> (ClusterState, ClusterState) {
     (before, here)
 }
 
-fn of_second(here: &ClusterState, entry: Entry) -> Entry {
+fn of_second(entry: Entry) -> Entry {
     let undo = UndoOf { undo: UNDO, removed: Removed::Table(BETWEEN), keyspace: "ks".into(), table: "t".into() };
-    RecordedEntry::of_undo(entry, undo, here, AT)
+    RecordedEntry::of_undo(entry, undo, AT)
 }
 
 /// Announces and begins the undo of the second TRUNCATE.
@@ -75,7 +75,7 @@ fn the_creating_load_of_an_undo_does_not_stand_for_all_of_it() {
     let (before, here) = truncated_twice();
     let creating = other_table(&before);
     let id = creating.restore;
-    let created = after(&here, &[of_second(&here, Entry::from(creating)), Entry::Restored(id)]);
+    let created = after(&here, &[of_second(Entry::from(creating)), Entry::Restored(id)]);
 
     assert_eq!(created.history().outcome_of(id), Some(UndoOutcome::Complete));
     assert_eq!(awaited(&created), Some(Removed::Table(BETWEEN)));

@@ -125,8 +125,7 @@ impl Undoing<'_> {
 
         let Removal { removed, keyspace, table, .. } = planned.removal;
         let undo = UndoOf { undo: planned.plan.begun.restore.restore, removed, keyspace, table };
-        let recorded =
-            |entry| RecordedEntry::of_undo(entry, undo.clone(), &self.admin.cluster.state(), Stamp(clock::wall_us()));
+        let recorded = |entry| RecordedEntry::of_undo(entry, undo.clone(), Stamp(clock::wall_us()));
         if let Some(creating) = planned.creating {
             commit_everywhere(&self.admin.cluster, recorded(Entry::from(creating)), FEATURE).await?;
         }

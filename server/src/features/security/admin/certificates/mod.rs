@@ -13,7 +13,7 @@ use prost::Message;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 use trefoil_certs::now_s;
-use trefoil_meta::metadata::{CertificateChange, ClusterState, Entry, Level, Revocation, RevocationTarget};
+use trefoil_meta::metadata::{CertificateChange, ClusterState, Entry, Revocation, RevocationTarget};
 use trefoil_model::NodeId;
 use trefoil_model::cold::ColdSort;
 use trefoil_proto::v1::{self, SeenCertificate};
@@ -23,7 +23,6 @@ use crate::admin::fan_out::REPORT_TIMEOUT;
 use crate::admin::names::members;
 use crate::auth::Call;
 use crate::cluster::Cluster;
-use crate::features::schema;
 use crate::features::status::admin::availability;
 use crate::net::tls::Tls;
 use crate::net::tls::leases::facts;
@@ -76,8 +75,6 @@ impl CertificateAdmin {
         let named = Named::read(name)?;
         let state = self.cluster.log.state();
         call.about(&named);
-        let level = state.require_level(Level::THREE, FEATURE);
-        level.map_err(|refusal| schema::admin::refused(refusal.into(), &state).into_status())?;
         let tls = self.tls().ok_or_else(|| refused("this node has no [tls] settings, so it sees no certificates"))?;
 
         let survey = self.survey().await;
@@ -143,8 +140,7 @@ impl CertificateAdmin {
         let state = self.cluster.log.state();
         let own = self.cluster.node();
         let others: Vec<NodeId> = members(&state).map(|node| node.id).filter(|node| *node != own).collect();
-        let may_ask = state.level() >= Level::THREE;
-        let mut asked = iter(others).map(|node| self.ask(node, may_ask)).buffer_unordered(ASKED_MAX);
+        let mut asked = iter(others).map(|node| self.ask(node)).buffer_unordered(ASKED_MAX);
 
         let mut seen = BTreeMap::new();
         let mut unreachable = BTreeSet::new();
@@ -158,8 +154,8 @@ impl CertificateAdmin {
         Survey { seen: seen.into_values().collect(), unreachable }
     }
 
-    async fn ask(&self, node: NodeId, may_ask: bool) -> (NodeId, Option<v1::SeenCertificates>) {
-        if !may_ask || !self.cluster.shared.peers.alive().contains(&node) {
+    async fn ask(&self, node: NodeId) -> (NodeId, Option<v1::SeenCertificates>) {
+        if !self.cluster.shared.peers.alive().contains(&node) {
             return (node, None);
         }
         let body = v1::CertificateCall { list_seen: true, ..v1::CertificateCall::default() }.encode_to_vec();
