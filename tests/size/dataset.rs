@@ -148,8 +148,7 @@ pub fn load(store: &Store, table: &Table, files: impl IntoIterator<Item = (i64, 
             let record = CheckedRecord::encode(kind, table.keyspace, stamp, mutation);
             memtable.insert(record.token(), &record.mutation().unwrap()).unwrap();
         }
-        let (partitions, rows) = (mutations.len() as u64, mutations.iter().map(|one| one.rows.len() as u64).sum());
-        let expected = Expected { stamps: (stamp, stamp), density_bytes: 0.0, partitions, rows };
+        let expected = Expected { stamps: (stamp, stamp), density_bytes: 0.0 };
         let mut stream = memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
         written.extend(loader.write(&mut stream, &expected).unwrap());
     }

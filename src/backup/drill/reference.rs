@@ -29,9 +29,6 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The followed records are written to SSTables when they take this much memory.
 const MEMORY_BYTES: u64 = 32 << 20;
 
-/// The key count that sizes the filter of a scratch SSTable. No scan uses the filter.
-const NOMINAL_KEYS: u64 = 1_024;
-
 /// A reference that is being built. The store retains its log for as long as this exists; there is one at a time.
 pub struct Reference<'a> {
     store: &'a Store,
@@ -168,7 +165,7 @@ impl Drop for Reference<'_> {
 
 fn load(scratch: &Store, table: TableId, rows: &mut impl Stream<EncodedRow>) -> Result<()> {
     let stamps = (Stamp::default(), Stamp::default());
-    let expected = Expected { stamps, density_bytes: 0.0, partitions: NOMINAL_KEYS, rows: NOMINAL_KEYS };
+    let expected = Expected { stamps, density_bytes: 0.0 };
     let files = scratch.loader(table)?.write(rows, &expected)?;
     scratch.load(table, files)
 }

@@ -278,7 +278,7 @@ pub fn attach_local(
 impl TableLoad {
     /// About how many bytes of SSTables this node loads.
     pub fn own_bytes(&self) -> u64 {
-        let copy_bytes = self.expected(0, 0).map_or(0.0, |expected| expected.density_bytes);
+        let copy_bytes = self.expected().map_or(0.0, |expected| expected.density_bytes);
         (copy_bytes * self.vnodes.len() as f64 / f64::from(self.bits.count())) as u64
     }
 }

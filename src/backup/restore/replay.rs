@@ -29,9 +29,6 @@ pub(super) const MEMORY_BYTES: u64 = 64 << 20;
 /// other tables and tokens leave gaps between them. A record that is then applied again changes nothing.
 const SEEN_INTERVALS_MAX: usize = 1 << 19;
 
-/// The fewest bytes that a row takes in a memtable. It gives an upper bound for the number of rows.
-const ROW_IN_MEMORY_LEAST_BYTES: u64 = 48;
-
 /// Whether a chunk may have a record at or before `at`. Other chunks need not be fetched.
 pub fn has_records_through(head: &PieceHead, at: Stamp) -> bool {
     head.stamps.is_some_and(|(lowest, _)| lowest <= at)
@@ -173,12 +170,7 @@ impl<'a> Replay<'a> {
 
 /// Estimates the SSTables of a memtable, given its lowest and highest HLC timestamp.
 pub(super) fn expected_of(memtable: &Memtable, stamps: (Stamp, Stamp)) -> Expected {
-    Expected {
-        stamps,
-        density_bytes: memtable.bytes() as f64,
-        partitions: memtable.partitions(),
-        rows: memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES,
-    }
+    Expected { stamps, density_bytes: memtable.bytes() as f64 }
 }
 
 /// Turns a memtable into live SSTables of `table`, and returns their bytes.

@@ -251,11 +251,10 @@ impl TableLoad {
         }
     }
 
-    /// The size of a merge whose inputs have the given numbers of partitions and rows. `None` if the table has no
-    /// files.
-    pub fn expected(&self, partitions: u64, rows: u64) -> Option<Expected> {
+    /// The size of a merge of the table's files. `None` if it has none.
+    pub fn expected(&self) -> Option<Expected> {
         let facts = self.facts.as_ref()?;
-        Some(Expected { stamps: facts.stamps, density_bytes: facts.copy_bytes as f64, partitions, rows })
+        Some(Expected { stamps: facts.stamps, density_bytes: facts.copy_bytes as f64 })
     }
 
     /// Records a step whose SSTables are live.

@@ -208,9 +208,8 @@ fn complete_as_undo(store: &Store, bucket: &Bucket, point: PointInTime<'_>, load
     let (mut replay, mut staged) = (Replay::new(point, loads), Staged::new(store));
     found.replay(&mut replay).unwrap();
     replay.stage(&mut staged).unwrap();
-    let vnodes: Vec<_> = point.state.ring().vnodes().collect();
     for load in loads {
-        let Some(expected) = staged.expected_with(load.table, &vnodes, None) else { continue };
+        let Some(expected) = staged.expected_with(load.table, None) else { continue };
         let no_files = Box::new(Task::merged(point, bucket, load, &[]).unwrap());
         let mut rows = staged.merged_with(load.table, TokenRange::ALL, no_files).unwrap();
         store.load(load.table, store.loader(load.table).unwrap().write(&mut rows, &expected).unwrap()).unwrap();

@@ -99,7 +99,7 @@ impl<'a> Task<'a> {
                 Ok(copied?.into_iter().collect())
             }
             Step::Merge(group) => {
-                loader.write(&mut Task::merged(point, bucket, load, group)?, &load.expected(16, 64).unwrap())
+                loader.write(&mut Task::merged(point, bucket, load, group)?, &load.expected().unwrap())
             }
         }
     }

@@ -171,7 +171,7 @@ impl Undo<'_> {
             for step in load.undo_steps(&checkpoint) {
                 let Step::Merge(group) = &step else { unreachable!() };
                 let [range] = load.ranges(group)[..] else { unreachable!("so few vnodes are a group each") };
-                if let Some(expected) = staged.expected_with(load.table, group, load.expected(16, 64)) {
+                if let Some(expected) = staged.expected_with(load.table, load.expected()) {
                     let files = Box::new(Task::merged(self.point, &sim.backups.bucket, load, group)?);
                     let mut all = staged.merged_with(load.table, range, files)?;
                     store.load(load.table, store.loader(load.table)?.write(&mut all, &expected)?)?;

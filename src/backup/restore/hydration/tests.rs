@@ -141,7 +141,7 @@ impl Restoring {
     fn new(files: &[Vec<Mutation>]) -> Restoring {
         let (bucket, disk, whole) = (Arc::<Bucket>::default(), MemoryVfs::new(), open(&MemoryVfs::new(), 3));
         let (source, mut extracts) = (open(&bucket.disk, 1), Vec::new());
-        let expected = Expected { stamps: (Stamp(1), Stamp(1)), density_bytes: 1.0, partitions: 10, rows: 10 };
+        let expected = Expected { stamps: (Stamp(1), Stamp(1)), density_bytes: 1.0 };
         for mutations in files {
             let memtable = Arc::new(Memtable::new());
             for mutation in mutations {

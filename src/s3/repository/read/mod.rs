@@ -83,15 +83,6 @@ pub struct TableAt {
     records_through: Stamp,
 }
 
-/// An estimate of the data that the SSTables hold for some tokens. The files stay open while this value is held.
-pub struct Contents {
-    /// The approximate number of partitions. A partition is counted once for each file that has it.
-    pub partitions: u64,
-    /// The number of rows, counted in the same way.
-    pub rows: u64,
-    _open: Vec<Arc<Sstable>>,
-}
-
 impl TableAt {
     /// A reader of `table` in `keyspace` at `moment`. Requests run on `runtime`. It does not check whether the point in
     /// time may be trusted.
@@ -195,8 +186,8 @@ impl TableAt {
         })
     }
 
-    /// Estimates the data in `ranges` of the files that are read for them. It opens those files.
-    pub fn contents(&self, ranges: &[TokenRange]) -> Result<Contents> {
+    /// Opens the files that are read for `ranges`. They stay open while the result is held.
+    pub fn open_files(&self, ranges: &[TokenRange]) -> Result<Vec<Arc<Sstable>>> {
         let wanted: BTreeSet<Vnode> = ranges.iter().flat_map(|range| vnodes_in(self.bits(), *range)).collect();
         let is_read = |node: &NodeId, vnode: &Vnode| self.copies.of(*vnode).contains(node);
         let overlaps = |node: NodeId, file: &StoredFile, vnode: Vnode| {
@@ -208,18 +199,7 @@ impl TableAt {
             .files_of(self.table)
             .filter(|(node, file)| wanted.iter().any(|vnode| is_read(node, vnode) && overlaps(*node, file, *vnode)))
             .collect();
-        let open = self.open_all(files.iter().map(|(_, file)| *file).collect())?;
-
-        let mut partitions = 0;
-        let mut rows = 0;
-        for (node, file) in files {
-            let Some(sstable) = self.unless_lost(file)? else { continue };
-            let spans = sstable.vnodes().spans.iter();
-            for span in spans.filter(|span| wanted.contains(&span.vnode) && is_read(&node, &span.vnode)) {
-                (partitions, rows) = (partitions + span.partitions, rows + span.rows);
-            }
-        }
-        Ok(Contents { partitions, rows, _open: open })
+        self.open_all(files.iter().map(|(_, file)| *file).collect())
     }
 
     /// Opens files concurrently, because each takes a few sequential requests. The first failure stops the rest.

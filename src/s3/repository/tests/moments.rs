@@ -289,7 +289,7 @@ fn files_are_open_for_as_long_as_somebody_reads_them() {
     let moment = Arc::new(last_moment(&world).0);
     let place = (world.table.keyspace, TABLE);
     let table = TableAt::new(&world.repository, &moment, place, world.runtime.handle().clone());
-    let open = || table.contents(&[TokenRange::ALL]).unwrap();
+    let open = || table.open_files(&[TokenRange::ALL]).unwrap();
     let held = open();
     let requests = table.fetched().1;
     drop(open());

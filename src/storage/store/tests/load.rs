@@ -27,7 +27,7 @@ fn node_on(vfs: Arc<dyn Vfs>) -> Node {
 }
 
 fn expected() -> Expected {
-    Expected { stamps: (Stamp(1), Stamp(9)), density_bytes: 1.0, partitions: 10, rows: 10 }
+    Expected { stamps: (Stamp(1), Stamp(9)), density_bytes: 1.0 }
 }
 
 /// What these mutations amount to, as a file would have it.

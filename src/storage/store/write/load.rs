@@ -49,10 +49,6 @@ pub struct Expected {
     /// The size in bytes that the fully loaded table would have on this node, extrapolated to the whole ring. It
     /// decides where files are split.
     pub density_bytes: f64,
-    /// The estimated number of partitions in one file. An overestimate is better than an underestimate.
-    pub partitions: u64,
-    /// The estimated number of rows in one file. An overestimate is better than an underestimate.
-    pub rows: u64,
 }
 
 /// Checks and indexes the files that a [`Loader`] has written, and makes them live.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Direction, Merge, Result, ScanRange, Slice, Stream, TableId, TokenRange, Vnode};
+use trefoil_model::{Direction, Merge, Result, ScanRange, Slice, Stream, TableId, TokenRange};
 
 use crate::sstable::{Access, FragmentStream};
 use crate::store::tables::view::LiveFile;
@@ -36,22 +36,12 @@ impl<'a> Staged<'a> {
         Ok(())
     }
 
-    /// The size of a merge of these files' data in the ascending `vnodes` with `other` data. `None` if neither exists.
-    pub fn expected_with(&self, table: TableId, vnodes: &[Vnode], other: Option<Expected>) -> Option<Expected> {
-        let of_file = |file: &LiveFile| {
-            let spans = || file.sstable.vnodes().spans.iter().filter(|span| vnodes.binary_search(&span.vnode).is_ok());
-            Expected {
-                stamps: file.meta.stamps,
-                density_bytes: file.meta.bytes as f64,
-                partitions: spans().map(|span| span.partitions).sum(),
-                rows: spans().map(|span| span.rows).sum(),
-            }
-        };
+    /// The size of a merge of these files' data with `other` data. `None` if neither exists.
+    pub fn expected_with(&self, table: TableId, other: Option<Expected>) -> Option<Expected> {
+        let of_file = |file: &LiveFile| Expected { stamps: file.meta.stamps, density_bytes: file.meta.bytes as f64 };
         self.files_of(table).map(of_file).chain(other).reduce(|one, next| Expected {
             stamps: (one.stamps.0.min(next.stamps.0), one.stamps.1.max(next.stamps.1)),
             density_bytes: one.density_bytes + next.density_bytes,
-            partitions: one.partitions + next.partitions,
-            rows: one.rows + next.rows,
         })
     }
 

@@ -249,7 +249,7 @@ fn incoming(loader: &Loader<'_>) -> Vec<SstableMeta> {
     source.fill(5..20);
     let view = source.node.store.memory.tables.load()[&TABLE].view();
     let rows: FragmentStream = view.active.scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
-    let expected = Expected { stamps: (Stamp(1), Stamp(20)), density_bytes: 1.0, partitions: 20, rows: 20 };
+    let expected = Expected { stamps: (Stamp(1), Stamp(20)), density_bytes: 1.0 };
     loader.write(&mut Merge::new(vec![rows], Direction::Forward), &expected).unwrap()
 }
 

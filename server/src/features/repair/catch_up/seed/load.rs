@@ -35,9 +35,6 @@ const MEMORY_BYTES: u64 = 64 << 20;
 /// Log chunks that are fetched concurrently.
 const CHUNKS_AT_ONCE: usize = 4;
 
-/// The smallest size of a row in a memtable, in bytes. It bounds the size of a filter.
-const ROW_IN_MEMORY_BYTES_MIN: u64 = 48;
-
 /// Why vnodes were not loaded.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -188,9 +185,7 @@ impl Load {
 
     fn flush(&self, refill: &mut Refill, buffer: Buffer) -> Result<(), Error> {
         for (table, (memtable, stamps)) in buffer.tables {
-            let partitions = memtable.partitions();
-            let rows = memtable.bytes() / ROW_IN_MEMORY_BYTES_MIN;
-            let expected = Expected { stamps, density_bytes: memtable.bytes() as f64, partitions, rows };
+            let expected = Expected { stamps, density_bytes: memtable.bytes() as f64 };
             let mut all = memtable.scan(ScanRange::default(), &[RowSlice::all()], Direction::Forward);
             let files = refill.loader(&self.store, table)?.write(&mut all, &expected)?;
             refill.add_files(files);

@@ -73,9 +73,7 @@ impl<'a> Files<'a> {
     fn copy_intact(&self, extract: &Extract) -> Result<Vec<SstableMeta>> {
         let Files { job, at, load, .. } = self;
         let Some(source) = at.unless_lost(&extract.file)? else { return Ok(Vec::new()) };
-        let Some(expected) = load.expected(source.stats().partitions, source.stats().rows) else {
-            return Ok(Vec::new());
-        };
+        let Some(expected) = load.expected() else { return Ok(Vec::new()) };
 
         let present = Some(source.scan_intact(extract.tokens.clone())?);
         let mut stream = ChainedRanges { files: self, since: clock::now(), ranges: Vec::new().into_iter(), present };
@@ -87,9 +85,9 @@ impl<'a> Files<'a> {
         let ranges = load.ranges(group);
         // Files stay open only until the whole group has been read, because the files of a large cluster do not all fit
         // into memory.
-        let contents = at.contents(&ranges)?;
-        let of_files = load.expected(contents.partitions, contents.rows);
-        let expected = self.staged.map_or(of_files, |staged| staged.expected_with(load.table, group, of_files));
+        let _open = at.open_files(&ranges)?;
+        let of_files = load.expected();
+        let expected = self.staged.map_or(of_files, |staged| staged.expected_with(load.table, of_files));
         let Some(expected) = expected else { return Ok(Vec::new()) };
 
         let mut stream = ChainedRanges { files: self, since: clock::now(), ranges: ranges.into_iter(), present: None };

@@ -15,7 +15,7 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::{Fragment, Instant, Stamp, Stream, TableId, TokenRange};
 use trefoil_proto::v1;
 use trefoil_s3::Limits;
-use trefoil_s3::repository::{Moment, ORIGINS_MAX, Origin, OriginTable, Repository, TableAt};
+use trefoil_s3::repository::{Moment, ORIGINS_MAX, Origin, OriginTable, Repository};
 use trefoil_storage::sstable::FragmentStream;
 use trefoil_storage::store::{Expected, Staged};
 use uuid::Uuid;
@@ -137,7 +137,7 @@ impl<'a> Origins<'a> {
 
             let readers = runtime.block_on(origin.readers(runtime.clone()))?;
             for ((reader, table), target) in readers.into_iter().zip(&origin.tables).zip(targets) {
-                let expected = expected(&origin, table, &reader)?;
+                let expected = expected(&origin, table);
                 let mut rows = Paced { job, since: clock::now(), rows: Arc::new(reader).rows(TokenRange::ALL) };
                 staged.write(target, &mut rows, &expected)?;
             }
@@ -147,19 +147,16 @@ impl<'a> Origins<'a> {
 }
 
 /// Estimates the size of a table's rows in an origin from its SSTables.
-fn expected(origin: &Origin, table: &OriginTable, reader: &TableAt) -> trefoil_model::Result<Expected> {
+fn expected(origin: &Origin, table: &OriginTable) -> Expected {
     let point = origin.moment.point();
-    let contents = reader.contents(&table.tokens)?;
     let files = || point.files_of(table.source).map(|(_, file)| &file.meta);
     let chunks = point.sources.values().flat_map(|source| &source.pieces).filter_map(|head| head.stamps);
     let lowest = files().map(|meta| meta.stamps).chain(chunks).map(|(lowest, _)| lowest);
-    Ok(Expected {
+    Expected {
         // Salvaged writes are later than the point in time, but not than the plan.
         stamps: (lowest.fold(origin.moment.manifest.cut, Ord::min), point.at.max(Stamp(origin.record().began_us))),
         density_bytes: files().map(|meta| meta.bytes as f64).sum::<f64>().max(1.0),
-        partitions: contents.partitions.max(1),
-        rows: contents.rows.max(1),
-    })
+    }
 }
 
 /// A row stream that is throttled in favour of requests, and that fails when the task stops.
