@@ -116,6 +116,6 @@ impl Archive {
     ) -> Result<Part, StepError> {
         let end = self.end().ok_or(StepError::LogUnknown)?;
         let first_piece = self.first_piece(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
-        Ok(part_of((self.identity, backup), (snapshot, state), first_piece, |meta| condemned.suffix(&meta.hash), now))
+        Ok(part_of(self.identity, backup, snapshot, state, first_piece, |meta| condemned.suffix(&meta.hash), now))
     }
 }

@@ -43,7 +43,9 @@ pub struct Judgement {
 pub fn judge(
     logs: &[(&Part, &[PieceHead])],
     chains: &mut BTreeMap<NodeId, Chain>,
-    (scope, tag, began_at): (Scope, &str, Stamp),
+    scope: Scope,
+    tag: &str,
+    began_at: Stamp,
     cut: Stamp,
 ) -> Result<Option<Judgement>> {
     let Some(state) = state_at(logs, cut)? else { return Ok(None) };
@@ -61,7 +63,7 @@ pub fn judge(
     let coverage: Coverage = counted.map(|(part, heads)| holding(part, heads, cut)).collect::<Result<_>>()?;
     let present = Vec::from_iter(chains.keys().copied());
     let completeness =
-        match check_regions(&state, scope.keyspaces(&state), (chains, &coverage), &RequiredRegions::default()) {
+        match check_regions(&state, scope.keyspaces(&state), chains, &coverage, &RequiredRegions::default()) {
             Ok(()) => Completeness::Full,
             Err(incomplete) if completes_partially(&state, (scope, tag), &present) => Completeness::Partial(incomplete),
             Err(incomplete) => Completeness::Short(incomplete),

@@ -18,8 +18,10 @@ pub fn precedes(head: &PieceHead, position: Position, made_at: Stamp) -> bool {
 /// The part for a snapshot whose files are uploaded, each with its key's `suffix`. `state` was in force before the
 /// snapshot, and so before the cut. Log chunks record later versions with their times.
 pub fn part_of(
-    (identity, backup): (Identity, Uuid),
-    (snapshot, state): (&Snapshot, &ClusterState),
+    identity: Identity,
+    backup: Uuid,
+    snapshot: &Snapshot,
+    state: &ClusterState,
     first_piece: u64,
     suffix: impl Fn(&SstableMeta) -> Option<u32>,
     now: Stamp,

@@ -62,8 +62,10 @@ pub struct Share {
 impl Mark {
     /// Marks the log of `node`. `clock` returns a new HLC timestamp.
     pub fn take(
-        (node, store): (NodeId, &Store),
-        (state, scope): (Arc<ClusterState>, Scope),
+        node: NodeId,
+        store: &Store,
+        state: Arc<ClusterState>,
+        scope: Scope,
         wall_us: i64,
         clock: impl FnOnce() -> Stamp,
     ) -> Mark {
@@ -123,8 +125,10 @@ impl Mark {
     /// are those of the suppliers that the bucket has.
     pub fn share(
         &self,
-        (snapshot, state): (&Snapshot, &ClusterState),
-        (before, purged): (Vec<(Slice, Stamp)>, impl Fn(Slice) -> Stamp),
+        snapshot: &Snapshot,
+        state: &ClusterState,
+        before: Vec<(Slice, Stamp)>,
+        purged: impl Fn(Slice) -> Stamp,
         parts: &[Part],
         sections: &mut PartSections,
     ) -> Result<Share> {

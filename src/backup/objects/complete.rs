@@ -106,14 +106,15 @@ pub fn check<'a>(
     keyspaces: impl Iterator<Item = &'a Keyspace>,
     present: &BTreeMap<NodeId, Chain>,
 ) -> Result<(), Incomplete> {
-    check_regions(state, keyspaces, (present, &Coverage::default()), &RequiredRegions::default())
+    check_regions(state, keyspaces, present, &Coverage::default(), &RequiredRegions::default())
 }
 
 /// The same as [`check`], but only in the `required` regions, and counting only the copies that `coverage` confirms.
 pub fn check_regions<'a>(
     state: &ClusterState,
     keyspaces: impl Iterator<Item = &'a Keyspace>,
-    (present, coverage): (&BTreeMap<NodeId, Chain>, &Coverage),
+    present: &BTreeMap<NodeId, Chain>,
+    coverage: &Coverage,
     required: &RequiredRegions,
 ) -> Result<(), Incomplete> {
     let ring = state.ring();

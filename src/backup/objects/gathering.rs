@@ -37,7 +37,7 @@ impl Gathering {
     }
 
     /// Whether `node` should not start the backup yet.
-    pub fn continues(&mut self, (node, backed_up): (NodeId, &BackedUp), state: &ClusterState, now: Instant) -> bool {
+    pub fn continues(&mut self, node: NodeId, backed_up: &BackedUp, state: &ClusterState, now: Instant) -> bool {
         let ring = state.ring();
         if ring.version() != self.ring_version {
             self.ring_version = ring.version();

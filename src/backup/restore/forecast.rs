@@ -82,7 +82,8 @@ impl Forecast {
     /// for none.
     pub fn of(
         ring: &Ring,
-        (bits, sources): (VnodeBits, &[BTreeSet<NodeId>]),
+        bits: VnodeBits,
+        sources: &[BTreeSet<NodeId>],
         logs: &BTreeMap<NodeId, LogSize>,
         file_bytes: u64,
         limit: u64,
@@ -127,7 +128,7 @@ mod tests {
         let size = LogSize { chunks: 32, records: 1_000, bytes: 500_000_000 };
         let logs = BTreeMap::from([7, 8, 9].map(|node| (NodeId(node), size)));
         let Forecast { open_s, finish_s, .. } =
-            Forecast::of(state.unwrap().ring(), (bits, &sources[..]), &logs, file_bytes, limit);
+            Forecast::of(state.unwrap().ring(), bits, &sources, &logs, file_bytes, limit);
         (open_s, finish_s)
     }
 

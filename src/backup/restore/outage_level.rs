@@ -9,7 +9,8 @@ use crate::objects::RequiredRegions;
 /// A level that the live replicas of the `vnodes` can meet, and whose answers then overlap every quorum of each
 /// `required` region. Reads at it find all quorum writes of those regions, and their quorum reads find its writes.
 pub fn level_in_outage(
-    (ring, keyspace): (&Ring, &Keyspace),
+    ring: &Ring,
+    keyspace: &Keyspace,
     vnodes: &[Vnode],
     required: &RequiredRegions,
     is_alive: impl Fn(NodeId) -> bool,
@@ -62,7 +63,7 @@ mod tests {
         let replicas = state.ring().replicas_of(&keyspace, Vnode(0)).nodes;
         let is_alive = |node: NodeId| !down.iter().any(|at| replicas[*at as usize].node == node);
         let required = RequiredRegions::only(chosen.iter().map(|region| (*region).to_owned()));
-        level_in_outage((state.ring(), &keyspace), &[Vnode(0)], &required, is_alive)
+        level_in_outage(state.ring(), &keyspace, &[Vnode(0)], &required, is_alive)
     }
 
     #[test]

@@ -170,7 +170,8 @@ impl Selection {
         &self,
         planned: &mut [(String, Factors)],
         regions: &[RegionMapping],
-        (source, here): (&ClusterState, &ClusterState),
+        source: &ClusterState,
+        here: &ClusterState,
     ) -> BTreeMap<String, InertOptions> {
         let mut all = BTreeMap::new();
         for keyspace in self.keyspaces.iter().filter(|keyspace| here.keyspace_named(&keyspace.name).is_none()) {
@@ -291,7 +292,7 @@ mod tests {
         let restored = |zones: &[&str], copies: u32| {
             let regions = [RegionMapping { old: "us".into(), new: "eu".into(), copies }];
             let mut planned = selection.keyspaces(&regions);
-            let options = selection.meet_asked_factors(&mut planned, &regions, (&source, &cluster("eu", zones)));
+            let options = selection.meet_asked_factors(&mut planned, &regions, &source, &cluster("eu", zones));
             (planned[0].1["eu"], options.get("k").map(|options| asked_factors(options)["eu"]))
         };
 

@@ -280,7 +280,7 @@ impl Reached {
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {
-        check_regions(&self.state, self.scope.keyspaces(&self.state), (present, &self.coverage), &self.required)
+        check_regions(&self.state, self.scope.keyspaces(&self.state), present, &self.coverage, &self.required)
     }
 
     /// Fails if a region that was named does not exist, or if none of them has any of the data.

@@ -94,7 +94,8 @@ impl UndoPlan {
     pub fn new(
         mut restore: RestoreBegun,
         keyspace_options: BTreeMap<String, InertOptions>,
-        (before, here): (&ClusterState, &ClusterState),
+        before: &ClusterState,
+        here: &ClusterState,
         until: Stamp,
     ) -> Result<UndoPlan, MergeError> {
         let mut merges = BTreeMap::new();
@@ -114,7 +115,7 @@ impl UndoPlan {
                 continue;
             }
 
-            let (matched, adaptation) = match_columns(&name, (&old, before), live, here)?;
+            let (matched, adaptation) = match_columns(&name, &old, before, live, here)?;
             warnings.extend(
                 matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
             );
@@ -337,7 +338,8 @@ fn has_counters(old: &RestoredTable) -> bool {
 /// the table `name`.
 fn match_columns(
     name: &str,
-    (old, before): (&RestoredTable, &ClusterState),
+    old: &RestoredTable,
+    before: &ClusterState,
     live: &Table,
     here: &ClusterState,
 ) -> Result<(ColumnMatch, Option<Adaptation>), MergeError> {

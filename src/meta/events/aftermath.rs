@@ -36,7 +36,8 @@ impl<'a> Aftermath<'a> {
     /// before the removal.
     pub fn of(
         removal: &'a Removal,
-        (before, here): (&'a ClusterState, &'a ClusterState),
+        before: &'a ClusterState,
+        here: &'a ClusterState,
         events: &'a [ListedEvent],
     ) -> Aftermath<'a> {
         let records = here.history().records();
@@ -49,7 +50,7 @@ impl<'a> Aftermath<'a> {
         let removed_in = Epoch { index: before.epoch().index.saturating_add(1), ..before.epoch() };
         let later = &records[records.partition_point(|record| record.epoch < removed_in)..];
         let is_forgotten = here.history().has_forgotten();
-        let has_gap = has_unexplained_id(removal, (before, here), events);
+        let has_gap = has_unexplained_id(removal, before, here, events);
         Aftermath { removal, removed_in, later, source: Source::Events { events, is_forgotten, has_gap, before } }
     }
 
@@ -115,11 +116,7 @@ impl<'a> Aftermath<'a> {
 
 /// Whether a table ID was created and removed between the two states, and neither an event nor a rewind explains it.
 /// No event names the IDs that end with a cancelled restore or a DROP KEYSPACE, so those are unexplained too.
-fn has_unexplained_id(
-    removal: &Removal,
-    (before, here): (&ClusterState, &ClusterState),
-    events: &[ListedEvent],
-) -> bool {
+fn has_unexplained_id(removal: &Removal, before: &ClusterState, here: &ClusterState, events: &[ListedEvent]) -> bool {
     let mut explained: BTreeSet<TableId> = BTreeSet::new();
     for listed in events.iter().filter_map(|event| event.removal.as_ref()) {
         if let Removed::Table(id) = listed.removed {

@@ -183,7 +183,7 @@ impl Node {
             .take_while(|head| !precedes(head, snapshot.position, Stamp(snapshot.made_at_us)))
             .last()
             .map_or(end.number + 1, |head| head.number);
-        let mut part = part_of((identity, backup), (&snapshot, &state), first_piece, |_| None, self.stamp(sim));
+        let mut part = part_of(identity, backup, &snapshot, &state, first_piece, |_| None, self.stamp(sim));
         sim.note(|| format!("{} makes a part at {:?}, from chunk {first_piece}", identity.node, part.position));
         if let Some((share, sections)) = shared {
             share.complete(&mut part);
@@ -226,7 +226,7 @@ impl Sim {
 
         let now = Instant(self.now_us);
         let gathering = self.backups.gathering.entry(node.id()).or_insert_with(|| Gathering::begin(&node.state, now));
-        let waits = self.backups.is_one_zone && gathering.continues((node.id(), &backed_up), &node.state, now);
+        let waits = self.backups.is_one_zone && gathering.continues(node.id(), &backed_up, &node.state, now);
         waits.then(|| self.count("backups that wait for further vnodes"));
         !waits
     }
@@ -261,7 +261,7 @@ impl Sim {
         }
         let began_at = Stamp(EPOCH_US + running.began_us as i64);
         let Judgement { state, completeness, .. } =
-            judge(&logs, &mut chains, (Scope::All, SCHEDULED_TAG, began_at), cut).unwrap()?;
+            judge(&logs, &mut chains, Scope::All, SCHEDULED_TAG, began_at, cut).unwrap()?;
         self.note(|| format!("BACKUP cut {} by {:?}: {completeness:?}", cut.0, chains.keys()));
         let tag = match completeness {
             Completeness::Full => SCHEDULED_TAG,

@@ -26,7 +26,7 @@ impl Node {
     pub(super) fn is_turn_to_share(&mut self, sim: &mut Sim, backup: Uuid) -> bool {
         if self.archiver().mark.as_ref().is_none_or(|(of, _)| *of != backup) {
             let (node, state, wall_us, stamp) = (self.id(), self.state.clone(), self.wall_us(sim), self.stamp(sim));
-            let mark = Mark::take((node, &self.running().store), (state, Scope::All), wall_us, || stamp);
+            let mark = Mark::take(node, &self.running().store, state, Scope::All, wall_us, || stamp);
             sim.backups.running.as_mut().unwrap().marks.insert(node, mark.stamp);
             self.archiver().mark = Some((backup, mark));
         }
@@ -56,8 +56,7 @@ pub(super) fn share(
     let parts: Vec<_> = suppliers.iter().filter_map(|node| sim.backups.bucket.part(*backup, *node)).collect();
     let mut sections = PartSections { token_bounds: process.store.token_bounds(), ..PartSections::default() };
     let before = mark.before_snapshot(|slice| process.exchange.reconciled(slice));
-    let share =
-        mark.share((snapshot, state), (before, |slice| process.exchange.purged(slice)), &parts, &mut sections)?;
+    let share = mark.share(snapshot, state, before, |slice| process.exchange.purged(slice), &parts, &mut sections)?;
     if !sections.sharing.suppliers.is_empty() {
         sim.count("parts that borrow SSTables");
     } else if !suppliers.is_empty() && sections.sharing.borrowed.is_empty() {

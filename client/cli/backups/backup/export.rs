@@ -226,7 +226,7 @@ impl GetBackup {
         let rows = Rows::named(&self.key, &source.table)?;
 
         if let Some(since) = self.since {
-            return self.print_changes(since, (at, source), rows, global).await;
+            return self.print_changes(since, at, source, rows, global).await;
         }
 
         let Source { table, data, .. } = source;

@@ -164,7 +164,7 @@ fn delay_s(taken: &ClusterState, state: &ClusterState) -> u64 {
     assert!(backed_up.is_outdated(node, state));
 
     let mut gathering = Gathering::begin(state, Instant(0));
-    (0..).find(|second| !gathering.continues((node, &backed_up), state, Instant(second * 1_000_000))).unwrap()
+    (0..).find(|second| !gathering.continues(node, &backed_up, state, Instant(second * 1_000_000))).unwrap()
 }
 
 #[test]

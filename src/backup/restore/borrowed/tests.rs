@@ -193,7 +193,7 @@ impl World {
     fn mark(&mut self) -> Stamp {
         let now = self.tick();
         for (node, store) in &self.stores {
-            self.marks.insert(*node, Mark::take((*node, store), (self.state.clone(), Scope::All), now.0, || now));
+            self.marks.insert(*node, Mark::take(*node, store, self.state.clone(), Scope::All, now.0, || now));
         }
         now
     }
@@ -207,8 +207,8 @@ impl World {
         let mut sections = PartSections { token_bounds: store.token_bounds(), ..PartSections::default() };
         let mut parts = self.parts.clone();
         parts.retain(|part| mark.suppliers().contains(&part.node));
-        let share = mark.share((&*snapshot, state), (before, |_| purged), &parts, &mut sections).unwrap();
-        let mut part = part_of((snapshot.owner, Uuid::nil()), (&*share.snapshot, state), 1, |_| None, now);
+        let share = mark.share(&snapshot, state, before, |_| purged, &parts, &mut sections).unwrap();
+        let mut part = part_of(snapshot.owner, Uuid::nil(), &share.snapshot, state, 1, |_| None, now);
         for file in &part.files {
             let mut bytes = vec![0; file.meta.bytes as usize];
             store.open_sealed(file.meta.id).unwrap().unwrap().read_at(&mut bytes, 0).unwrap();

@@ -93,7 +93,7 @@ fn planned(before: &ClusterState, here: &ClusterState) -> Result<UndoPlan, Merge
     let tables = vec![RestoredTable { keyspace: "ks".into(), table, next_column: before.next_column(OLD).unwrap().0 }];
     let keyspaces = vec![("ks".to_owned(), BTreeMap::new())];
     let restore = RestoreBegun { restore: UNDO, plan: Default::default(), keyspaces, types: Vec::new(), tables };
-    UndoPlan::new(restore, BTreeMap::new(), (before, here), AT)
+    UndoPlan::new(restore, BTreeMap::new(), before, here, AT)
 }
 
 fn entry(plan: &UndoPlan) -> Entry {
@@ -216,7 +216,7 @@ fn a_later_removal_of_writes_must_be_undone_first() {
         let second = events[0].removal.clone().unwrap();
         let plan = |events: &[ListedEvent], has_former_writes| {
             let mut plan = planned(&before, &here).unwrap();
-            plan.find_later_removals(&first, &Aftermath::of(&first, (&before, &here), events), &here);
+            plan.find_later_removals(&first, &Aftermath::of(&first, &before, &here, events), &here);
             plan.purging.insert(LIVE, PurgeRisk { has_former_writes, ..PurgeRisk::default() });
             plan
         };
@@ -481,7 +481,7 @@ fn partitions_that_were_rewound_to_a_time_after_the_removal_are_found() {
         events.push(event("e", Stamp(AT.0 + after_us), text));
         planned(&before, &here)
             .unwrap()
-            .find_rewound_tables(&removal, &Aftermath::of(&removal, (&before, &here), &events), &here)
+            .find_rewound_tables(&removal, &Aftermath::of(&removal, &before, &here, &events), &here)
             .len()
     };
 

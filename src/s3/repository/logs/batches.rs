@@ -30,13 +30,10 @@ const CACHE_BYTES: u64 = 4 << 20;
 impl Repository {
     /// The parts of the batches that were open at the time of `moment`. `logs` are those of the plan; the moment itself
     /// may be summarized, or have only some of the sources. Finds nothing if the cluster was below level 3.
-    pub async fn batch_parts(&self, moment: &Moment, logs: &BTreeMap<NodeId, u64>) -> Result<BatchParts> {
-        self.batch_parts_with(moment, logs, moment.removal_times().map(|times| times.before)).await
-    }
-
-    /// As `batch_parts`, but also finds the batches that were open just before a removal. The time of the final
+    ///
+    /// With `before_removal`, it also finds the batches that were open just before a removal. The time of the final
     /// contents is later, and by then their entries may have been deleted without the parts for the removed tables.
-    pub async fn batch_parts_with(
+    pub async fn batch_parts(
         &self,
         moment: &Moment,
         logs: &BTreeMap<NodeId, u64>,
@@ -56,7 +53,7 @@ impl Repository {
         let mut searches = Vec::new();
         for at in [before_removal, Some(moment.at)].into_iter().flatten() {
             for listed in &manifest.parts {
-                searches.push(self.search_log((moment, at), &manifest, listed, last(listed)));
+                searches.push(self.search_log(moment, at, &manifest, listed, last(listed)));
             }
         }
 
@@ -70,7 +67,8 @@ impl Repository {
 
     async fn search_log(
         &self,
-        (moment, at): (&Moment, Stamp),
+        moment: &Moment,
+        at: Stamp,
         manifest: &Manifest,
         listed: &ListedPart,
         last: u64,

@@ -21,9 +21,10 @@ impl Repository {
         &self,
         base: &Manifest,
         keyspace: KeyspaceId,
-        (since, through): (Stamp, Stamp),
+        since: Stamp,
+        through: Stamp,
     ) -> Result<LogChunks> {
-        match self.chunks_after(base.backup, keyspace, (since, through), true).await {
+        match self.chunks_after(base.backup, keyspace, since, through, true).await {
             Err(error) if error.class == Class::Invalid => {}
             result => return result,
         }
@@ -36,7 +37,7 @@ impl Repository {
             if entry.cut >= end || entry.cut <= base.cut {
                 continue;
             }
-            match self.chunks_after(entry.backup, keyspace, (since, end), end == through).await {
+            match self.chunks_after(entry.backup, keyspace, since, end, end == through).await {
                 Ok(chunks) => found.extend(chunks),
                 Err(error) if error.class == Class::Invalid => continue,
                 Err(error) => return Err(error),
@@ -44,7 +45,7 @@ impl Repository {
             end = entry.cut;
         }
 
-        found.extend(self.chunks_after(base.backup, keyspace, (since, end), end == through).await?);
+        found.extend(self.chunks_after(base.backup, keyspace, since, end, end == through).await?);
         Ok(found)
     }
 
@@ -54,7 +55,8 @@ impl Repository {
         &self,
         backup: Uuid,
         keyspace: KeyspaceId,
-        (since, end): (Stamp, Stamp),
+        since: Stamp,
+        end: Stamp,
         is_present: bool,
     ) -> Result<LogChunks> {
         let mut reached = self.reach(backup, Some(end)).await?;

@@ -27,14 +27,9 @@ const PARTIAL_BACKUPS_MAX: usize = 4;
 impl Repository {
     /// One round: updates `followed` to the backups that restores of the keyspaces of `state` would start from, the
     /// newest first, and advances their logs. Returns whether all logs were read to their ends. Progress is kept after
-    /// an error.
-    pub async fn follow(&self, followed: &mut Vec<FollowedBackup>, state: &ClusterState) -> Result<bool> {
-        self.follow_reported(followed, state, &self.index().await?.entries, &BTreeMap::new()).await
-    }
-
-    /// As [`Repository::follow`], with the index `entries` given. A log is read only up to the closed timestamp that
-    /// its node has `reported`, if it has.
-    pub async fn follow_reported(
+    /// an error. `entries` are those of the index. A log is read only up to the closed timestamp that its node has
+    /// `reported`, if it has.
+    pub async fn follow(
         &self,
         followed: &mut Vec<FollowedBackup>,
         state: &ClusterState,

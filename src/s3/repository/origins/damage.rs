@@ -61,7 +61,7 @@ impl Origin {
 
         if may_hold_batches {
             let before_removal = self.record().before_removal_us.map(Stamp);
-            repository.batch_parts_with(&self.moment, &self.moment.logs(), before_removal).await?;
+            repository.batch_parts(&self.moment, &self.moment.logs(), before_removal).await?;
         }
         Ok(())
     }

@@ -182,7 +182,7 @@ impl Origin {
     /// A reader for each of its tables, with open batches and salvaged writes.
     pub async fn readers(&self, runtime: Handle) -> Result<Vec<TableAt>> {
         let before_removal = self.record().before_removal_us.map(Stamp);
-        let batches = self.repository.batch_parts_with(&self.moment, &self.moment.logs(), before_removal).await?;
+        let batches = self.repository.batch_parts(&self.moment, &self.moment.logs(), before_removal).await?;
 
         let mut readers = Vec::new();
         for OriginTable { source, tokens, adapter, .. } in &self.tables {

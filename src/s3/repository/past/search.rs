@@ -73,7 +73,8 @@ impl<'a> Search<'a> {
     }
 
     async fn open_batches(&mut self) -> Result<Vec<String>> {
-        self.batches = self.repository.batch_parts(self.moment, &self.moment.logs()).await?;
+        let before_removal = self.moment.removal_times().map(|times| times.before);
+        self.batches = self.repository.batch_parts(self.moment, &self.moment.logs(), before_removal).await?;
 
         let mut tables = Vec::from_iter(&self.reading.tables);
         tables.sort_unstable_by_key(|(_, name)| *name);

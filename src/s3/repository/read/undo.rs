@@ -39,7 +39,7 @@ impl UndoSource {
         let plan = OriginPlan::decode(id, plan)?;
         let before = repository.before(plan.removed).skipping(plan.record.skipped_objects.clone());
         let moment = before.moment_again(plan.at, plan.backup, &plan.logs).await?;
-        let batches = before.batch_parts_with(&moment, &plan.logs, plan.record.before_removal_us.map(Stamp)).await?;
+        let batches = before.batch_parts(&moment, &plan.logs, plan.record.before_removal_us.map(Stamp)).await?;
         Ok(UndoSource { repository, plan, moment: Arc::new(moment), batches })
     }
 
@@ -59,7 +59,7 @@ impl UndoSource {
     /// `through`. Fails with [`crate::Class::Retry`] until the archive reaches that time.
     pub async fn claims(&self, keyspace: &Keyspace, live: &[&Table], through: Stamp) -> Result<Claims> {
         let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
-        let chunks = self.repository.log_chunks(&self.moment.manifest, keyspace.id, (since, through)).await?;
+        let chunks = self.repository.log_chunks(&self.moment.manifest, keyspace.id, since, through).await?;
         let fetches = chunks.into_keys().map(|(node, number)| self.repository.piece(node, number));
         let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 

@@ -9,7 +9,13 @@ use super::{
 
 /// Follows the logs to their ends, and returns the restorable time.
 fn follow(world: &World, repository: &Repository, followed: &mut Vec<FollowedBackup>) -> Stamp {
-    while !world.runtime.block_on(repository.follow(followed, &state())).unwrap() {}
+    world.runtime.block_on(async {
+        let mut is_at_end = false;
+        while !is_at_end {
+            let entries = repository.index().await.unwrap().entries;
+            is_at_end = repository.follow(followed, &state(), &entries, &Default::default()).await.unwrap();
+        }
+    });
     restorable(followed, &Default::default(), &state())[0].through().unwrap()
 }
 

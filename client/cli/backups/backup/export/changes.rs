@@ -21,7 +21,8 @@ impl GetBackup {
     pub(super) async fn print_changes(
         &self,
         since: Stamp,
-        (at, later): (Stamp, Source),
+        at: Stamp,
+        later: Source,
         rows: Rows,
         global: &Global,
     ) -> Result<()> {

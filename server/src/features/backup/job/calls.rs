@@ -52,7 +52,7 @@ impl BackupContext {
                 self.archive.want(Stamp(cut_us));
                 drained_us = self.approach_cut(&make).await.0;
                 let peers = make.sharing.as_ref().map(sharing::peers_of);
-                Some(part::start(&self.archive, &self.shared, (backup, scope(&make)?), peers))
+                Some(part::start(&self.archive, &self.shared, backup, scope(&make)?, peers))
             }
             Some(Call::Tell(_)) => self.archive.part_progress(backup),
             Some(Call::Drop(drop)) => {

@@ -209,7 +209,7 @@ impl Job {
         let heads = |node| self.logs.get(node).map_or(&[][..], |log| log.with_states.as_slice());
         let logs: Vec<_> = self.parts.iter().map(|(node, read)| (&read.part, heads(node))).collect();
 
-        let judged = judge(&logs, &mut at_cut.chains, (intent.scope, &intent.tag, intent.began_at), cut)?;
+        let judged = judge(&logs, &mut at_cut.chains, intent.scope, &intent.tag, intent.began_at, cut)?;
         judged.ok_or_else(|| StepError::Intent("no node's part of the backup contains the cluster metadata".to_owned()))
     }
 

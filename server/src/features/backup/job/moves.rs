@@ -77,7 +77,7 @@ impl Watcher {
         // If every replica uploads its SSTables anyway, waiting saves nothing.
         let gathering = self.gathering.get_or_insert_with(|| Gathering::begin(&state, clock::now()));
         let is_shared = self.context.archive.is_one_zone();
-        if is_shared && gathering.continues((self.context.own(), &backed_up), &state, clock::now()) {
+        if is_shared && gathering.continues(self.context.own(), &backed_up, &state, clock::now()) {
             self.needed_since = None;
             return Ok(());
         }

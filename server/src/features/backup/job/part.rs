@@ -36,7 +36,8 @@ pub(super) const WHAT: &str = "uploading this node's snapshot for a backup";
 pub(super) fn start(
     archive: &Arc<Archive>,
     shared: &Arc<Shared>,
-    (backup, scope): (Uuid, Scope),
+    backup: Uuid,
+    scope: Scope,
     peers: Option<Arc<Peers>>,
 ) -> PartProgress {
     let mut parts = archive.parts.lock();
@@ -62,7 +63,7 @@ async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: S
     archive.log_growth.lock().on_part(backup, scope);
 
     loop {
-        let made = make_once(&archive, &shared, (backup, scope), mark.clone(), &mut taken).await;
+        let made = make_once(&archive, &shared, backup, scope, mark.clone(), &mut taken).await;
         match made {
             Ok(()) => {
                 archive.succeeded(WHAT);
@@ -97,7 +98,8 @@ async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: S
 async fn make_once(
     archive: &Archive,
     shared: &Arc<Shared>,
-    (backup, scope): (Uuid, Scope),
+    backup: Uuid,
+    scope: Scope,
     mark: Option<Arc<Mark>>,
     taken: &mut Option<PartSnapshot>,
 ) -> Result<(), StepError> {
@@ -110,7 +112,7 @@ async fn make_once(
 
     // Take the snapshot, unless an earlier attempt has.
     if taken.is_none() {
-        *taken = snapshot_in_turn(archive, shared, (backup, scope), mark).await?;
+        *taken = snapshot_in_turn(archive, shared, backup, scope, mark).await?;
     }
     let Some(PartSnapshot { snapshot, state, sections, indexes, share }) = taken.clone() else { return Ok(()) };
 
@@ -142,7 +144,8 @@ async fn make_once(
 async fn snapshot_in_turn(
     archive: &Archive,
     shared: &Arc<Shared>,
-    (backup, scope): (Uuid, Scope),
+    backup: Uuid,
+    scope: Scope,
     mark: Option<Arc<Mark>>,
 ) -> Result<Option<PartSnapshot>, StepError> {
     let Some(mark) = mark else {
@@ -152,7 +155,7 @@ async fn snapshot_in_turn(
 
     let Some(parts) = sharing::await_turn(archive, shared, backup, &mark).await? else { return Ok(None) };
     let shared = shared.clone();
-    off_runtime(move || take_share(&shared, (backup, scope), &mark, &parts)).await.map(Some)
+    off_runtime(move || take_share(&shared, backup, scope, &mark, &parts)).await.map(Some)
 }
 
 /// Uploads the snapshot's SSTables. Every file is checked in the bucket, even if it was uploaded before: a prune may

@@ -150,7 +150,7 @@ impl BackupContext {
         });
 
         let ends = if entries.is_empty() { BTreeMap::new() } else { self.reported_ends(round).await };
-        let outcome = repository.follow_reported(backups, &self.shared.cluster.load_full(), entries, &ends).await;
+        let outcome = repository.follow(backups, &self.shared.cluster.load_full(), entries, &ends).await;
         if outcome.is_err() {
             reader.index = None;
         }

@@ -40,7 +40,7 @@ pub(super) async fn mark(archive: &Archive, shared: &Arc<Shared>, backup: Uuid, 
             Ok(turn) => turn.stamp,
             Err(_) => shared.naming.seen().max(Stamp(clock::stamp_us())),
         };
-        Ok(Mark::take((shared.identity.node, &**shared.replica.store()), (state, scope), clock::wall_us(), now))
+        Ok(Mark::take(shared.identity.node, shared.replica.store(), state, scope, clock::wall_us(), now))
     };
 
     let mark = off_runtime(take).await.ok()?;

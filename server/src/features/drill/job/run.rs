@@ -246,7 +246,7 @@ impl<'a> Run<'a> {
             loads.into_iter().zip(&samples).map(|(load, sample)| load.within(sample.tokens.clone())).collect();
 
         let began = Instant::now();
-        let loaded = drills.tasks.load_samples(scratch.restored.clone(), (repository, moment), &loads, |progress| {
+        let loaded = drills.tasks.load_samples(scratch.restored.clone(), repository, moment, &loads, |progress| {
             drills.show("restoring", progress.steps_done, progress.steps);
             self.budget.check().is_ok() && began.elapsed() < LOAD_MAX
         });

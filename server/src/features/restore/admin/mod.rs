@@ -138,7 +138,9 @@ impl RestoreAdmin {
     async fn progress(
         &self,
         state: &ClusterState,
-        (restore, plan, tables): (Uuid, &Bytes, &BTreeSet<TableId>),
+        restore: Uuid,
+        plan: &Bytes,
+        tables: &BTreeSet<TableId>,
         nodes: &BTreeSet<NodeId>,
     ) -> v1::RestoreProgress {
         let look = |node: &NodeId| self.restores.call_task(*node, call(restore, v1::RestoreAction::Look, None));
@@ -252,12 +254,12 @@ impl RestoreAdmin {
 
         for (restore, known) in state.loads().closed() {
             if is_asked(*restore) {
-                response.restores.push(self.progress(&state, (*restore, &known.plan, &known.tables), &nodes).await);
+                response.restores.push(self.progress(&state, *restore, &known.plan, &known.tables, &nodes).await);
             }
         }
         let open: Vec<_> = state.loads().catch_ups().filter(|(restore, _)| is_asked(*restore)).collect();
         for (restore, open) in open {
-            response.catching_up.push(self.progress(&state, (restore, &open.plan, &open.tables), &open.pending).await);
+            response.catching_up.push(self.progress(&state, restore, &open.plan, &open.tables, &open.pending).await);
         }
         response
     }

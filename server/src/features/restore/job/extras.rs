@@ -37,7 +37,8 @@ pub(super) fn salvaged_logs(salvage: &Salvage) -> v1::SalvagedLogs {
 /// Adds the salvage to a plan, if there is one. Returns the tables that it restores without some of their rows.
 pub(super) fn describe_salvage(
     moment: &Moment,
-    (asked, selection): (&Wanted, &Selection),
+    asked: &Wanted,
+    selection: &Selection,
     plan: &mut v1::RestorePlan,
 ) -> Vec<Hazard> {
     let Some(salvage) = moment.salvage() else { return Vec::new() };

@@ -26,7 +26,8 @@ pub(super) struct PlannedOrigins {
 /// Finds the origins of `wanted`, checks a sample of their SSTables, and adds their file counts to `files`. `own` is
 /// the location of `repository`.
 pub(super) async fn plan(
-    (repository, own): (&Repository, &v1::BackupPlace),
+    repository: &Repository,
+    own: &v1::BackupPlace,
     moment: &Moment,
     wanted: &Selection,
     files: &mut FileCounts,

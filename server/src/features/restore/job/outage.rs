@@ -54,6 +54,6 @@ pub(crate) fn quorum_level(
     let state = shared.cluster.load();
     let alive = shared.peers.alive();
     let vnode = state.ring().vnode_bits().vnode(key.token());
-    let level = level_in_outage((state.ring(), &view.keyspace), &[vnode], required, |node| alive.contains(&node));
+    let level = level_in_outage(state.ring(), &view.keyspace, &[vnode], required, |node| alive.contains(&node));
     level.unwrap_or(Consistency::EachQuorum)
 }

@@ -143,7 +143,7 @@ pub async fn plan(
     }
 
     let mut files = check_objects(&repository, &moment, &wanted).await?;
-    let origins = origins::plan((&repository, &place), &moment, &wanted, &mut files).await?;
+    let origins = origins::plan(&repository, &place, &moment, &wanted, &mut files).await?;
     let consents = consents(&request);
     let past = clear_hazards(&repository, &moment, command, &consents, &asked(&what), &wanted).await?;
 
@@ -151,7 +151,7 @@ pub async fn plan(
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
     let regions = Vec::from_iter(request.regions.iter().map(region_mapping));
     let mut keyspaces = wanted.keyspaces(&regions);
-    let keyspace_options = wanted.meet_asked_factors(&mut keyspaces, &regions, (&moment.state, &*state));
+    let keyspace_options = wanted.meet_asked_factors(&mut keyspaces, &regions, &moment.state, &state);
 
     let mut told = describe_plan(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = warnings(&past, &[HazardKind::AbsentLog]);
@@ -161,7 +161,7 @@ pub async fn plan(
     told.warnings.extend(warnings(&past, &[HazardKind::OpenBatch]));
 
     let mut omissions = wanted.left_out.clone();
-    omissions.extend(extras::describe_salvage(&moment, (&asked(&what), &wanted), &mut told));
+    omissions.extend(extras::describe_salvage(&moment, &asked(&what), &wanted, &mut told));
     if request.instant {
         told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
     }
@@ -323,7 +323,7 @@ pub(super) struct Load<'a> {
 pub(super) async fn plan_load(load: Load<'_>) -> Result<(Bytes, v1::RestorePlan), v1::Error> {
     let Load { repository, place, moment, asked, wanted, state, skip_damaged, bytes_per_s, from_regions } = load;
     let mut files = check_objects(repository, moment, wanted).await?;
-    let origins = origins::plan((repository, &place), moment, wanted, &mut files).await?;
+    let origins = origins::plan(repository, &place, moment, wanted, &mut files).await?;
     let request = v1::RestoreRequest { bytes_per_s, from_regions, skip_damaged, ..v1::RestoreRequest::default() };
     let past = clear_hazards(repository, moment, Recovery::TableRewind, &consents(&request), asked, wanted).await?;
 
@@ -544,7 +544,7 @@ fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Selection, sta
 
     let logs = &moment.point().findings.log_sizes;
     let Forecast { log, open_s, finish_s } =
-        Forecast::of(state.ring(), (moment.vnode_bits(), &sources[..]), logs, plan.fetched_bytes, bytes_per_s);
+        Forecast::of(state.ring(), moment.vnode_bits(), &sources, logs, plan.fetched_bytes, bytes_per_s);
     (plan.log_tail_bytes, plan.estimated_open_s, plan.estimated_s) = (log.bytes, open_s, finish_s);
 }
 

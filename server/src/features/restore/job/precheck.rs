@@ -55,7 +55,8 @@ impl RewindObjects {
     pub(super) async fn add_files(
         &mut self,
         repository: &Repository,
-        (manifest, tables): (&Manifest, &BTreeSet<TableId>),
+        manifest: &Manifest,
+        tables: &BTreeSet<TableId>,
         is_critical: bool,
     ) -> Result<(), v1::Error> {
         for file in repository.files_of_tables(manifest, tables).await.map_err(failed)? {
@@ -68,7 +69,8 @@ impl RewindObjects {
     pub(super) async fn add_chunks(
         &mut self,
         repository: &Repository,
-        (node, numbers): (NodeId, RangeInclusive<u64>),
+        node: NodeId,
+        numbers: RangeInclusive<u64>,
         is_critical: bool,
     ) -> Result<(), v1::Error> {
         for chunk in repository.chunks_in(node, numbers).await.map_err(failed)? {

@@ -291,9 +291,9 @@ impl RewindPlanner {
         let repository = &self.repository;
         let read_at = Stamp(clock::wall_us());
         let base = repository.newest_base(&goal.wanted()).await.map_err(undo_failed)?;
-        objects.add_files(repository, (&base.manifest, &goal.tables_in(&self.state)), true).await?;
+        objects.add_files(repository, &base.manifest, &goal.tables_in(&self.state), true).await?;
         for log in &base.logs {
-            objects.add_chunks(repository, (log.part.node, log.part.first_piece..=log.next()), true).await?;
+            objects.add_chunks(repository, log.part.node, log.part.first_piece..=log.next(), true).await?;
         }
 
         refuse_known_damage(repository, base.manifest.backup, objects).await?;
@@ -320,9 +320,9 @@ impl RewindPlanner {
             let moment = &origin.moment;
             let sources: BTreeSet<TableId> = origin.tables.iter().map(|table| table.source).collect();
             let mut needed = RewindObjects::default();
-            needed.add_files(repository, (&moment.manifest, &sources), true).await?;
+            needed.add_files(repository, &moment.manifest, &sources, true).await?;
             for (node, last) in moment.logs() {
-                needed.add_chunks(repository, (node, moment.sources[&node].part.first_piece..=last), true).await?;
+                needed.add_chunks(repository, node, moment.sources[&node].part.first_piece..=last, true).await?;
             }
             needed.remove(&origin.record().skipped_objects);
 
@@ -342,11 +342,11 @@ impl RewindPlanner {
         objects: &mut RewindObjects,
     ) -> Result<(), v1::Error> {
         let tables = goal.tables_in(&moment.state);
-        objects.add_files(&self.repository, (&moment.manifest, &tables), goal.is_instant).await?;
+        objects.add_files(&self.repository, &moment.manifest, &tables, goal.is_instant).await?;
         for (node, last) in moment.logs() {
             let first = moment.sources[&node].part.first_piece;
             let numbers = first..=last.min(first.saturating_add(PRECHECKED_CHUNKS_MAX));
-            objects.add_chunks(&self.repository, (node, numbers), false).await?;
+            objects.add_chunks(&self.repository, node, numbers, false).await?;
         }
         Ok(())
     }

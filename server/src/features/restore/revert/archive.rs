@@ -261,8 +261,8 @@ impl<'a> Archive<'a> {
         let keyspace = self.bucket.order.table.keyspace.id;
         let summarizing = self.repository.summarizing();
         self.bucket.once_archived(async || {
-            summarizing.log_chunks(base, keyspace, (since, through)).await?;
-            self.repository.log_chunks(base, keyspace, (since, through)).await
+            summarizing.log_chunks(base, keyspace, since, through).await?;
+            self.repository.log_chunks(base, keyspace, since, through).await
         })
     }
 

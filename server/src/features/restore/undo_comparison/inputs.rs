@@ -89,7 +89,7 @@ impl<'a> Inputs<'a> {
         let required = required_regions(shared, chosen);
         let vnodes = Vec::from_iter(state.ring().vnodes());
 
-        match level_in_outage((state.ring(), &view.keyspace), &vnodes, &required, |node| alive.contains(&node)) {
+        match level_in_outage(state.ring(), &view.keyspace, &vnodes, &required, |node| alive.contains(&node)) {
             None | Some(Consistency::EachQuorum) if !chosen.is_empty() => Consistency::LocalQuorum,
             level => level.unwrap_or(Consistency::EachQuorum),
         }

@@ -18,13 +18,13 @@ fn guarded(here: &ClusterState, events: &[ListedEvent]) -> UndoPlan {
     let (before, truncated) = first_truncate();
     let first = removal(&before, &truncated);
     let mut plan = planned(&before, here).unwrap();
-    plan.find_later_removals(&first, &Aftermath::of(&first, (&before, here), events), here);
+    plan.find_later_removals(&first, &Aftermath::of(&first, &before, here, events), here);
     plan
 }
 
 fn has_gap(here: &ClusterState, events: &[ListedEvent]) -> bool {
     let (before, truncated) = first_truncate();
-    Aftermath::of(&removal(&before, &truncated), (&before, here), events).has_gap()
+    Aftermath::of(&removal(&before, &truncated), &before, here, events).has_gap()
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn an_ordinary_undo_needs_no_other_event() {
     assert!(!plan.lacks_history() && !plan.needs_logs(&first, &truncated, AT, 600 * SECOND));
 
     let dropped = after(&before, &[Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false })]);
-    assert!(!Aftermath::of(&removal(&before, &dropped), (&before, &dropped), &[]).has_gap());
+    assert!(!Aftermath::of(&removal(&before, &dropped), &before, &dropped, &[]).has_gap());
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn the_history_supplies_what_has_happened_at_level_5() {
     let here = after(&raised, &[rewound, truncate(LIVE)]);
 
     let events = Journal::default().listed(&here);
-    let aftermath = Aftermath::of(&first, (&before, &here), &events);
+    let aftermath = Aftermath::of(&first, &before, &here, &events);
     assert!(!aftermath.has_gap());
     assert_eq!(aftermath.open_removal("t").map(|it| it.removed), Some(Removed::Table(BETWEEN)));
     assert_eq!(aftermath.partition_rewind("t"), Some(AT));

@@ -40,7 +40,7 @@ fn undoing_second(before: &ClusterState, here: &ClusterState) -> ClusterState {
 /// The ID that the removal had taken which must be undone before the first.
 fn awaited(here: &ClusterState) -> Option<Removed> {
     let first = removals(here).into_iter().find(|it| it.removed == Removed::Table(OLD)).unwrap();
-    Aftermath::of(&first, (&at_level_5(), here), &[]).open_removal("t").map(|it| it.removed)
+    Aftermath::of(&first, &at_level_5(), here, &[]).open_removal("t").map(|it| it.removed)
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_rewind_of_partitions_counts_if_its_time_follows_the_removal() {
     let tables = |state: &ClusterState| {
         planned(&before, state).unwrap().find_rewound_tables(
             removal,
-            &Aftermath::of(removal, (&before, state), &[]),
+            &Aftermath::of(removal, &before, state, &[]),
             state,
         )
     };
@@ -147,10 +147,10 @@ fn a_busy_table_evicts_only_its_own_records_and_a_guard_without_history_refuses(
         sizes.push(state.history().records().len());
     }
     assert_eq!(sizes.into_iter().max(), Some(1_024));
-    assert!(!Aftermath::of(of_quiet, (&before, &state), &[]).is_forgotten());
+    assert!(!Aftermath::of(of_quiet, &before, &state, &[]).is_forgotten());
 
     let mut plan = planned(&before, &state).unwrap();
-    plan.find_later_removals(of_busy, &Aftermath::of(of_busy, (&before, &state), &[]), &state);
+    plan.find_later_removals(of_busy, &Aftermath::of(of_busy, &before, &state, &[]), &state);
     assert!(plan.lacks_history());
     assert_eq!(plan.purged_tables(of_busy, &state, AT, 600 * SECOND), ["ks.t"]);
 }
@@ -189,5 +189,5 @@ fn a_removal_is_forgotten_with_the_later_drop_of_its_keyspace() {
         let epoch = Epoch { generation: 0, index: state.epoch().index + 1 };
         state = apply(&state, epoch, &truncate(TableId(Uuid::from_u128(0x1000 + number)))).0;
     }
-    assert!(Aftermath::of(&of_quiet, (&before, &state), &[]).is_forgotten());
+    assert!(Aftermath::of(&of_quiet, &before, &state, &[]).is_forgotten());
 }

@@ -63,7 +63,8 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
 /// Takes a snapshot that supplies other replicas, and borrows from the suppliers' `parts`.
 pub(super) fn take_share(
     shared: &Shared,
-    (backup, scope): (Uuid, Scope),
+    backup: Uuid,
+    scope: Scope,
     mark: &Mark,
     parts: &[Part],
 ) -> trefoil_model::Result<PartSnapshot> {
@@ -72,7 +73,7 @@ pub(super) fn take_share(
     let PartSnapshot { snapshot, state, mut sections, mut indexes, .. } = take_snapshot(shared, backup, scope)?;
 
     let purged = |slice| exchange.lock().purged(slice);
-    let share = mark.share((&*snapshot, &*state), (before, purged), parts, &mut sections)?;
+    let share = mark.share(&snapshot, &state, before, purged, parts, &mut sections)?;
     indexes.retain(|sstable| share.snapshot.holds(sstable));
     Ok(PartSnapshot { snapshot: share.snapshot.clone(), state, sections, indexes, share: Some(share) })
 }

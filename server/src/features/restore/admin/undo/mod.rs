@@ -159,22 +159,22 @@ impl Undoing<'_> {
         let now = Stamp(clock::stamp_us());
         restore.warnings.extend(state.check_restored_types(&begun.types).map_err(refused)?);
         let until = Stamp(now.0.saturating_add(self.purge_after_us()));
-        let mut plan = UndoPlan::new(begun, keyspace_options, (&source, &state), until).map_err(|reason| {
+        let mut plan = UndoPlan::new(begun, keyspace_options, &source, &state, until).map_err(|reason| {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
 
         // Tables that were removed during the planning are missing from the first list.
-        if Aftermath::of(&removal, (&source, &state), &events).has_gap() {
+        if Aftermath::of(&removal, &source, &state, &events).has_gap() {
             let mut recent = admin.events.listed_events().await;
             let known: BTreeSet<String> = events.iter().map(|event| event.id.clone()).collect();
             recent.retain(|event| !known.contains(&event.id));
             events.append(&mut recent);
         }
-        let aftermath = Aftermath::of(&removal, (&source, &state), &events);
+        let aftermath = Aftermath::of(&removal, &source, &state, &events);
         plan.find_later_removals(&removal, &aftermath, &state);
         let rewound_tables = plan.find_rewound_tables(&removal, &aftermath, &state);
-        add_rights(caller, &mut plan, &removal, (&source, &state));
+        add_rights(caller, &mut plan, &removal, &source, &state);
 
         let mut creating = plan.take_created_tables(Uuid::new_v4());
         if let Some(creating) = &mut creating {
@@ -390,7 +390,7 @@ impl Undoing<'_> {
     fn check_recent_rewinds(&self, planned: &mut Planned) -> Result<(), v1::Error> {
         let Planned { removal, plan, source, told, .. } = planned;
         let state = self.admin.cluster.log.state();
-        let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, (&**source, &state), &[]), &state);
+        let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, source, &state, &[]), &state);
         recent.retain(|table| !told.rewound_tables.contains(table));
         told.rewound_tables.append(&mut recent);
         self.check_skipped(told)
@@ -461,7 +461,7 @@ fn table_id(bytes: &Bytes) -> TableId {
 }
 
 /// Only an administrator may grant rights, or see those of other roles.
-fn add_rights(caller: &Call, plan: &mut UndoPlan, removal: &Removal, (source, here): (&ClusterState, &ClusterState)) {
+fn add_rights(caller: &Call, plan: &mut UndoPlan, removal: &Removal, source: &ClusterState, here: &ClusterState) {
     let orphaned = plan.add_rights(removal, source, here);
     if caller.may(Right::Admin, Object::Cluster) {
         plan.warnings.extend(orphaned.iter().map(|grant| format!("{grant} does not come back; the role was dropped")));

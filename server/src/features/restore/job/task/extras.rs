@@ -80,7 +80,7 @@ impl Extras<'_> {
     }
 
     fn batch_parts(&self, logs: &PlannedLogs) -> Result<BatchParts, Failure> {
-        let search = self.repository.batch_parts_with(self.moment, &logs.ends, logs.before_removal);
+        let search = self.repository.batch_parts(self.moment, &logs.ends, logs.before_removal);
         Ok(self.job.context.runtime.block_on(search)?)
     }
 

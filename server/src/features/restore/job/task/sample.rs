@@ -39,7 +39,8 @@ impl RestoreTasks {
     pub(crate) fn load_samples(
         &self,
         store: Arc<Store>,
-        (repository, moment): (&Repository, &Arc<Moment>),
+        repository: &Repository,
+        moment: &Arc<Moment>,
         loads: &[TableLoad],
         mut may_continue: impl FnMut(&v1::RestoreShare) -> bool,
     ) -> LoadedSamples {

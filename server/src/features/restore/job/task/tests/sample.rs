@@ -32,7 +32,7 @@ async fn load(source: &Source, bucket: Arc<dyn ObjectStore>) -> (v1::RestoreShar
     let owned = Owned::of(&tables, &target.state, NodeId(1)).unwrap();
     let loads = [TableLoad::all(moment.point(), &tables, &owned).unwrap().remove(0).within(tokens())];
     let (tasks, store) = (target.nodes[0].shares(bucket), target.nodes[0].store.clone());
-    let ended = tokio::task::block_in_place(|| tasks.load_samples(store, (&repository, &moment), &loads, |_| true));
+    let ended = tokio::task::block_in_place(|| tasks.load_samples(store, &repository, &moment, &loads, |_| true));
     let is_final = ended.progress.state() == State::Stopped && !ended.progress.retry;
     assert_eq!(ended.damage.is_some_and(|damage| damage.object.is_some()), is_final);
     (ended.progress, target.rows(), loads[0].steps(moment.point(), &Checkpoint::default()))
