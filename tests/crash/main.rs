@@ -211,7 +211,7 @@ fn work(
                 write(store, random, history)?;
                 continue;
             }
-            5..9 => store.flush_next(),
+            5..9 => store.flusher().flush_next(),
             _ => store.compactor().compact_next(0, &Unpaced),
         };
         if disk == Disk::Good {

@@ -182,16 +182,23 @@ fn a_snapshot_is_written_and_found_as_it_always_was() {
 fn a_snapshot_of_a_backup_is_found_as_it_always_was() {
     let vfs = written();
     let backup = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00ba);
-    let made = open(&vfs).create_backup_snapshot(backup, SnapshotScope::All, NEW_YEAR_US).expect("made");
+    let made =
+        open(&vfs).snapshotter().create_backup_snapshot(backup, SnapshotScope::All, NEW_YEAR_US, None).expect("made");
     let path = format!("node/snapshots/{}/SNAPSHOT", made.id);
     let manifest = golden("snapshot-backup-sstable-3", &read(&vfs, &path));
     replace(&vfs, &path, &manifest);
     let store = open(&vfs);
-    assert_eq!(store.create_backup_snapshot(backup, SnapshotScope::All, 0).expect("the same"), made);
+    assert_eq!(
+        store.snapshotter().create_backup_snapshot(backup, SnapshotScope::All, 0, None).expect("the same"),
+        made
+    );
     drop(store);
     // One of a file of format 2.
     replace(&vfs, &path, &kept("snapshot-backup", &[]));
-    assert_eq!(open(&vfs).create_backup_snapshot(backup, SnapshotScope::All, 0).expect("the same").id, made.id);
+    assert_eq!(
+        open(&vfs).snapshotter().create_backup_snapshot(backup, SnapshotScope::All, 0, None).expect("the same").id,
+        made.id
+    );
 }
 
 /// The directory is that of the one row.

@@ -116,7 +116,7 @@ impl Run {
         match step {
             Step::Write(writes, mode) => self.write(writes, *mode),
             Step::Sync => self.sync(),
-            Step::FlushNext => self.expect(self.store().flush_next()),
+            Step::FlushNext => self.expect(self.store().flusher().flush_next()),
             Step::Flush(table) => self.expect(self.store().flush(Some(self.tables[*table]))),
             Step::FlushAll => self.expect(self.store().flush(None)),
             Step::Compact(now_s) => self.expect(self.store().compactor().compact_next(*now_s, &Unpaced)),
@@ -192,7 +192,7 @@ impl Run {
             Ok(()) => {}
             Err(Error::Busy { .. }) => {
                 self.sent.truncate(first);
-                return self.expect(self.store().flush_next());
+                return self.expect(self.store().flusher().flush_next());
             }
             // A record that is larger than half a segment: nothing of the group is written.
             Err(Error::Invalid { .. }) => return self.sent.truncate(first),

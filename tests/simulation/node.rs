@@ -247,7 +247,7 @@ impl Node {
 
     /// Writes a memtable to a file. The log is synced before its part may go.
     pub fn flush(&mut self, sim: &mut Sim) -> Result<()> {
-        if self.running().store.flush_next()? {
+        if self.running().store.flusher().flush_next()? {
             sim.synced(self.at);
         }
         Ok(())

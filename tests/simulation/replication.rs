@@ -109,7 +109,7 @@ impl Node {
             sim.note(|| format!("n{at} cannot let its log go: {error}"));
         }
         let _ = process.store.replication_log().read_kept_log();
-        let _ = process.store.void_refused_appends();
+        let _ = process.store.log_writer().void_refused_appends();
         self.timer(sim, sim.shape.settling.save_us, Timer::Save);
     }
 }

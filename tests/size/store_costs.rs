@@ -73,7 +73,11 @@ fn with_many_files(counts: Counts) -> Readings {
     periodic_jobs(&mut readings, &mut replica, counts);
     writes(&mut readings, &mut replica, &node.tables);
     let snapshot = count(&mut readings, "backup snapshot", LINEAR, 1, || {
-        replica.store.create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::All, START_US).unwrap()
+        replica
+            .store
+            .snapshotter()
+            .create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::All, START_US, None)
+            .unwrap()
     });
     assert!(snapshot.files.len() as u64 >= counts.files);
     readings
@@ -163,16 +167,16 @@ fn writes(readings: &mut Readings, replica: &mut Replica, tables: &[Table]) {
     count(readings, "write", FLAT, to_small.len(), || {
         for mutation in &to_small {
             replica.write(mutation, START_US);
-            assert!(!replica.store.wants_flush());
+            assert!(!replica.store.flusher().wants_flush());
         }
     });
-    assert!(count(readings, "flush of a small table", FLAT, 1, || replica.store.flush_next().unwrap()));
+    assert!(count(readings, "flush of a small table", FLAT, 1, || replica.store.flusher().flush_next().unwrap()));
     count(readings, "compaction of a small table", FLAT, 1, || {
         replica.store.merger().compact_table(small.id, NOW_S, &Unpaced).unwrap();
     });
     mutations(kv).iter().for_each(|mutation| replica.write(mutation, START_US));
     let limits = Limits { disk: Flat, heap: Logarithmic };
-    assert!(count(readings, "flush of the largest table", limits, 1, || replica.store.flush_next().unwrap()));
+    assert!(count(readings, "flush of the largest table", limits, 1, || replica.store.flusher().flush_next().unwrap()));
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl Run {
             // Compactions start only right after a flush. Later, the table would count as idle and be merged eagerly,
             // which a table that flushes every few minutes never is.
             if hour % HOURS_PER_FLUSH == 0 {
-                assert!(self.replica.store.flush_next().unwrap());
+                assert!(self.replica.store.flusher().flush_next().unwrap());
                 while self.replica.store.compactor().compact_next(now_us / SECOND_US, &Unpaced).unwrap() {}
                 peak = peak.max(disk_bytes(vfs));
             }

@@ -166,14 +166,16 @@ pub(super) fn flush(
     let mut due = clock::now();
     loop {
         let began = clock::now();
-        if began >= due || !store.wants_flush() {
+        if began >= due || !store.flusher().wants_flush() {
             backpressure.update(store, trusted.now_s());
             // The update visits the files of all large tables, so during many small flushes it gets only a tenth of the
             // time.
             due = began.plus_us(10 * clock::now().since_us(began));
         }
 
-        if !store.wants_flush() || !store.flush_next().map_err(|error| free_space_if_full(error, store))? {
+        if !store.flusher().wants_flush()
+            || !store.flusher().flush_next().map_err(|error| free_space_if_full(error, store))?
+        {
             return Ok(());
         }
         background.attempted(&Ok(()));
@@ -207,7 +209,7 @@ pub(super) fn maintain(background: &Background, store: &Store, trusted: &Trusted
         since = clock::thread_cpu();
     };
 
-    let prepared = store.prepare_log(&mut rest);
+    let prepared = store.log_writer().prepare_log(&mut rest);
     let made_at_us = trusted.latest_us();
     let now_us = trusted.now_us();
     let tended = [

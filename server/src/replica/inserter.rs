@@ -53,7 +53,7 @@ impl Inserter {
             self.complete_directly();
         }
         self.outbox.send();
-        if self.store.wants_flush() {
+        if self.store.flusher().wants_flush() {
             self.flushing.wake();
         }
     }

@@ -105,7 +105,7 @@ impl LogWriter {
 
     /// Whether `jobs` need no sync, and are expected to reach the page cache without waiting for the disk.
     pub(super) fn is_quick(&self, jobs: &[WriteJob]) -> bool {
-        !needs_sync(jobs) && self.slow_until <= clock::now() && self.store.can_append_at_once(jobs)
+        !needs_sync(jobs) && self.slow_until <= clock::now() && self.store.log_writer().can_append_at_once(jobs)
     }
 
     /// Appends `jobs` to the log, and returns the group of those that were logged, if any. All others have been

@@ -37,7 +37,7 @@ impl Replication {
         }
         self.known.lock().rotate(&raised);
 
-        if let Err(error) = self.store.void_refused_appends() {
+        if let Err(error) = self.store.log_writer().void_refused_appends() {
             // The failed write was reported already.
             tracing::debug!(%error, "cannot seal the commit log after a failed write; retrying");
         }

@@ -94,7 +94,7 @@ pub(super) fn footer(id: Uuid, version: u32, sections: &[Section; SECTIONS]) -> 
 
 /// Checks the footer of a file of `file_len` bytes against the ID and version from its header, and checks that the
 /// sections are contiguous up to the footer.
-pub(super) fn read_footer(bytes: Bytes, (id, header): (Uuid, u32), file_len: u64) -> Result<[Section; SECTIONS]> {
+pub(super) fn read_footer(bytes: Bytes, id: Uuid, header: u32, file_len: u64) -> Result<[Section; SECTIONS]> {
     let covered = bytes.slice(..bytes.len().saturating_sub(4 + MAGIC.len()));
     let mut reader = Reader::new("SSTable footer", bytes);
     let mut sections = [Section { offset: 0, len: 0, crc: 0 }; SECTIONS];

@@ -85,7 +85,7 @@ impl Sstable {
             read => read.map_err(|error| error.in_file(path, 0))?,
         };
         let sections =
-            format::read_footer(footer, (id, version), bytes).map_err(|error| error.in_file(path, footer_at))?;
+            format::read_footer(footer, id, version, bytes).map_err(|error| error.in_file(path, footer_at))?;
 
         let [first, second, stats, vnodes] = sections;
         let blocks_end = first.offset;
@@ -116,7 +116,7 @@ impl Sstable {
 
         let (_, version) = format::read_header(read_at(&*file, 0, HEADER_BYTES)?, path)?;
         // The checksums of another file do not match under this ID.
-        let [_, _, stats, _] = format::read_footer(read_at(&*file, footer_at, FOOTER_BYTES)?, (id, version), bytes)?;
+        let [_, _, stats, _] = format::read_footer(read_at(&*file, footer_at, FOOTER_BYTES)?, id, version, bytes)?;
         let stats = section(&*file, path, id, stats, |bytes| Stats::decode(bytes, version))?;
         Ok(stats.keys.as_ref().map(|(first, last)| (first.token(), last.token())))
     }

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! [`Store`] owns all state. Each job has a type that borrows only the state that it uses, such as the `Flusher` that
-//! `Store::flusher` returns. The public methods of `Store` delegate to these types.
+//! [`Store::flusher`] returns. `Store` itself has the basic operations: append, sync, insert, read and flush.
 //!
 //! | module | job |
 //! |---|---|
@@ -82,6 +82,8 @@ pub use snapshots::{BeforeDrop, SnapshotList, SnapshotOptions, SnapshotScope, Sn
 pub use tables::census::{PartitionSize, TableCensus, TableEstimate};
 pub use tables::lifecycle::TableLifecycle;
 use tables::memory::Memory;
+pub use write::LogWriter;
+pub use write::flush::Flusher;
 pub use write::load::{Expected, LoadPublisher, Loader};
 pub use write::staged::Staged;
 

@@ -159,8 +159,7 @@ impl Node {
             store.snapshotter().remove_snapshot(&old.name)?;
         }
         let required = Holding::of(identity.node, &state).slices().collect();
-        let contents = (SnapshotScope::All, true);
-        let snapshot = store.snapshotter().create_part_snapshot(backup, contents, wall_us, Some(required));
+        let snapshot = store.snapshotter().create_backup_snapshot(backup, SnapshotScope::All, wall_us, Some(required));
         sim.synced(crate::shape::place_of(identity.node));
         let snapshot = snapshot?;
         let shared =

@@ -203,7 +203,8 @@ impl World {
         let now = self.tick();
         let (store, mark, state) = (&self.stores[&node], &self.marks[&node], &*self.state);
         let before = mark.before_snapshot(|_| reconciled);
-        let snapshot = store.create_backup_snapshot(Uuid::nil(), SnapshotScope::All, now.0).unwrap();
+        let snapshot =
+            store.snapshotter().create_backup_snapshot(Uuid::nil(), SnapshotScope::All, now.0, None).unwrap();
         let mut sections = PartSections { token_bounds: store.token_bounds(), ..PartSections::default() };
         let mut parts = self.parts.clone();
         parts.retain(|part| mark.suppliers().contains(&part.node));

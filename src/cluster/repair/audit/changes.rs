@@ -158,7 +158,7 @@ impl Listing {
         };
 
         let reader = job.reader.as_mut();
-        let base = reader.and_then(|reader| reader.read(changed_rows, (vnode, from), read_bytes, &mut take));
+        let base = reader.and_then(|reader| reader.read(changed_rows, vnode, from, read_bytes, &mut take));
 
         // A replica with an older proof than the others may have been rolled back, and have lost rows that it was
         // healed with. No replica lists those any more.

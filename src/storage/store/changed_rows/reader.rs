@@ -37,14 +37,15 @@ impl ChangedRowsReader {
     pub(crate) fn read(
         &mut self,
         source: &ChangedRows,
-        (vnode, from): (Vnode, Option<&PartitionKey>),
+        vnode: Vnode,
+        from: Option<&PartitionKey>,
         read_bytes: &mut u64,
         take: &mut dyn FnMut(PartitionKey, Slices) -> bool,
     ) -> Option<Stamp> {
         let &Proof { first_file, started_at, .. } = proof_of(&self.proofs, vnode)?;
 
         for number in first_file..self.end_file {
-            if let Err(error) = self.read_file(source, number, (vnode, from), read_bytes, take) {
+            if let Err(error) = self.read_file(source, number, vnode, from, read_bytes, take) {
                 let table = self.table;
                 tracing::warn!(%error, %table, "cannot read a list of changed rows; the audit compares whole vnodes");
                 self.proofs.retain(|proof| proof.first_file > number);
@@ -58,7 +59,8 @@ impl ChangedRowsReader {
         &mut self,
         source: &ChangedRows,
         number: u64,
-        (vnode, from): (Vnode, Option<&PartitionKey>),
+        vnode: Vnode,
+        from: Option<&PartitionKey>,
         read_bytes: &mut u64,
         take: &mut dyn FnMut(PartitionKey, Slices) -> bool,
     ) -> Result<()> {

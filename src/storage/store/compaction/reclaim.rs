@@ -129,7 +129,7 @@ impl Reclaimer {
                 return compactor.log_releaser.release_log().map(|()| true);
             }
             if let Some((file, inspection)) = self.next_file(rules, table, &busy, now_s) {
-                return self.reclaim(compactor, (table, file), inspection, now_s, pace).map(|()| true);
+                return self.reclaim(compactor, table, file, inspection, now_s, pace).map(|()| true);
             }
         }
 
@@ -190,7 +190,8 @@ impl Reclaimer {
     fn reclaim(
         &self,
         compactor: &Compactor<'_>,
-        (table, file): (&Arc<Table>, Uuid),
+        table: &Arc<Table>,
+        file: Uuid,
         mut inspection: Inspection,
         now_s: i64,
         pace: &dyn Pace,

@@ -37,14 +37,15 @@ impl TableReader<'_> {
         if_missing: IfMissing,
     ) -> Result<Option<&'v Arc<dyn BaseFiles>>> {
         let run = std::iter::once_with(|| vnodes_of(command, self.memory.vnode_bits));
-        self.admit_vnodes((keyspace, command.table), view, run.flatten(), if_missing)
+        self.admit_vnodes(keyspace, command.table, view, run.flatten(), if_missing)
     }
 
     /// Like `admit_with_base`, for runs of vnodes, each given by its first and last vnode. `runs` is evaluated only if
     /// needed.
     pub(in crate::store) fn admit_vnodes<'v>(
         &self,
-        (keyspace, table): (KeyspaceId, TableId),
+        keyspace: KeyspaceId,
+        table: TableId,
         view: &'v View,
         runs: impl Iterator<Item = (Vnode, Vnode)>,
         if_missing: IfMissing,

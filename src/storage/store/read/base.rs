@@ -160,7 +160,8 @@ impl Store {
 pub(in crate::store) fn partition(
     files: &dyn BaseFiles,
     key: &PartitionKey,
-    (slices, rows): (&[Slice], &[RowHash]),
+    slices: &[Slice],
+    rows: &[RowHash],
     direction: Direction,
 ) -> Result<Vec<FragmentStream>> {
     let extents = files.extents(tokens_between(key.token(), key.token()));

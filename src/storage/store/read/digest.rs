@@ -211,7 +211,7 @@ impl TableReader<'_> {
             if let Some((key, slices)) = walk.first {
                 let mut sources = partition(&view, key, slices, &is_read)?;
                 if let Some(files) = base {
-                    sources.extend(base::partition(files.as_ref(), key, (slices, &[]), Direction::Forward)?);
+                    sources.extend(base::partition(files.as_ref(), key, slices, &[], Direction::Forward)?);
                 }
                 if !drain(sources)? {
                     return Ok(());
@@ -307,32 +307,41 @@ pub(in crate::store) fn whole_rows(table: TableId, tokens: TokenRange) -> ReadCo
 
 fn digest_page(mut fragments: impl Stream<EncodedRow>, limit: usize) -> Result<DigestPage> {
     let mut partitions: Vec<PartitionDigest> = Vec::new();
-    let mut open: Option<(PartitionKey, u64, Sha256)> = None;
+    let mut open: Option<OpenPartition> = None;
     let mut bytes = Vec::new();
 
     while let Some(fragment) = fragments.next()? {
         if let Fragment::Partition(header) = &fragment {
-            partitions.extend(open.take().map(close));
+            partitions.extend(open.take().map(OpenPartition::close));
             if partitions.len() >= limit {
                 return Ok(DigestPage { partitions, has_more: true });
             }
-            open = Some((header.key.clone(), 0, Sha256::new()));
+            open = Some(OpenPartition { key: header.key.clone(), rows: 0, hash: Sha256::new() });
         }
 
         // A stream of fragments begins with a partition.
-        let Some((_, rows, hash)) = &mut open else { continue };
+        let Some(OpenPartition { rows, hash, .. }) = &mut open else { continue };
         *rows += u64::from(matches!(fragment, Fragment::Row(..)));
         bytes.clear();
         put_entry(&mut bytes, &fragment);
         hash.update(&bytes);
     }
 
-    partitions.extend(open.take().map(close));
+    partitions.extend(open.take().map(OpenPartition::close));
     Ok(DigestPage { partitions, has_more: false })
 }
 
-fn close((key, rows, hash): (PartitionKey, u64, Sha256)) -> PartitionDigest {
-    PartitionDigest { key, rows, digest: truncated_digest(hash) }
+/// A partition whose fragments are being hashed.
+struct OpenPartition {
+    key: PartitionKey,
+    rows: u64,
+    hash: Sha256,
+}
+
+impl OpenPartition {
+    fn close(self) -> PartitionDigest {
+        PartitionDigest { key: self.key, rows: self.rows, digest: truncated_digest(self.hash) }
+    }
 }
 
 fn truncated_digest(hash: Sha256) -> [u8; DIGEST_BYTES] {

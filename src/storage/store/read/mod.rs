@@ -243,7 +243,7 @@ impl Read<'_> {
         }
         if let Some(files) = self.base {
             let rows = point::rows_sought(key, slices, &self.spec.clustering);
-            sources.extend(base::partition(files.as_ref(), key, (slices, &rows), direction)?);
+            sources.extend(base::partition(files.as_ref(), key, slices, &rows, direction)?);
         }
 
         let mut files = PartitionFiles::new(&self.view.files, self.spec, key, slices, direction, self.access);

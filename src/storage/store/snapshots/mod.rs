@@ -227,17 +227,6 @@ impl Store {
         }
     }
 
-    /// Takes the snapshot for this node's part of a backup, named `backup-<uuid>`, or returns it if it already exists.
-    /// It holds every write that was acknowledged before it was taken. Only [`Snapshotter::remove_snapshot`] removes
-    /// it, so that the files of a backup stay until they are uploaded.
-    ///
-    /// # Errors
-    /// [`Error::Quarantined`] if a file of the tables is quarantined, and [`Error::Withdrawn`] if one of their vnodes
-    /// is being rebuilt. The snapshot would then lack some of this node's part.
-    pub fn create_backup_snapshot(&self, backup: Uuid, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
-        self.snapshotter().create_part_snapshot(backup, (scope, false), made_at_us, None)
-    }
-
     /// All snapshots.
     pub fn snapshots(&self) -> Arc<SnapshotList> {
         self.snapshots.list()
@@ -253,18 +242,24 @@ impl Snapshotter<'_> {
         if self.snapshots.list().whole.values().any(|snapshot| snapshot.name == name) {
             return Err(Error::invalid(format!("snapshot {name:?}"), "a snapshot with this name already exists"));
         }
-        self.snapshot_of(name, Cause::Operator, (scope, false), made_at_us, None)
+        self.snapshot_of(name, Cause::Operator, scope, made_at_us, None)
     }
 
-    /// Like `create_backup_snapshot`, for a part that counts as a copy of only the `required` keyspace vnodes. The
-    /// others may await a rebuild, because the node is still copying them.
+    /// Takes the snapshot for this node's part of a backup, named `backup-<uuid>`, or returns it if it already exists.
+    /// It holds every write that was acknowledged before it was taken. Only [`Snapshotter::remove_snapshot`] removes
+    /// it, so that the files of a backup stay until they are uploaded.
     ///
-    /// If `has_batches` is set, the snapshot also holds the logged batches of all keyspaces, because a batch's entry
-    /// may be in another keyspace than its parts. That needs cluster level 3.
-    pub fn create_part_snapshot(
+    /// It also holds the logged batches of all keyspaces, because a batch's entry may be in another keyspace than its
+    /// parts. If `required` is given, the part counts as a copy of only those keyspace vnodes. The others may await a
+    /// rebuild, because the node is still copying them.
+    ///
+    /// # Errors
+    /// [`Error::Quarantined`] if a file of the tables is quarantined, and [`Error::Withdrawn`] if a required vnode is
+    /// being rebuilt. The snapshot would then lack some of this node's part.
+    pub fn create_backup_snapshot(
         &self,
         backup: Uuid,
-        (scope, has_batches): (SnapshotScope, bool),
+        scope: SnapshotScope,
         made_at_us: i64,
         required: Option<BTreeSet<Slice>>,
     ) -> Result<Arc<Snapshot>> {
@@ -274,7 +269,7 @@ impl Snapshotter<'_> {
         if let Some(made) = self.snapshots.list().whole.values().find(is_it) {
             return Ok(made.clone());
         }
-        self.snapshot_of(&name, Cause::Backup, (scope, has_batches), made_at_us, required)
+        self.snapshot_of(&name, Cause::Backup, scope, made_at_us, required)
     }
 
     /// The caller holds `snapshots.changing`.
@@ -282,7 +277,7 @@ impl Snapshotter<'_> {
         &self,
         name: &str,
         cause: Cause,
-        (scope, has_batches): (SnapshotScope, bool),
+        scope: SnapshotScope,
         made_at_us: i64,
         required: Option<BTreeSet<Slice>>,
     ) -> Result<Arc<Snapshot>> {
@@ -290,7 +285,7 @@ impl Snapshotter<'_> {
         // it in the log.
         let held = SnapshotCoverage { required, ..self.current_coverage()? };
 
-        let batches = if has_batches { self.memory.batch_tables() } else { Vec::new() };
+        let batches = if cause == Cause::Backup { self.memory.batch_tables() } else { Vec::new() };
         let all = self.memory.tables.load_full();
         let of_users = all.values().filter(|table| !table.spec().id.is_internal());
         let mut tables: Vec<Arc<Table>> = match scope {

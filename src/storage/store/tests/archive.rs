@@ -326,14 +326,14 @@ fn a_snapshot_of_a_backup_stays_until_it_is_removed() {
         node.write(&rows(1, [(row, value("v", 1))]));
         node.flush();
     }
-    let made = node.store.create_backup_snapshot(backup, SnapshotScope::All, 5).unwrap();
+    let made = node.store.snapshotter().create_backup_snapshot(backup, SnapshotScope::All, 5, None).unwrap();
     assert_eq!((made.cause, made.last_stamp(), made.received.len()), (Cause::Backup, Some(Stamp(2)), 1));
     assert_eq!(made.position, node.store.sync().unwrap());
     node.write(&rows(1, [(3, value("v", 1))]));
     node.compact();
     let node = node.restart();
     node.store.snapshotter().expire_snapshots(i64::MAX).unwrap();
-    let again = node.store.create_backup_snapshot(backup, SnapshotScope::All, 9).unwrap();
+    let again = node.store.snapshotter().create_backup_snapshot(backup, SnapshotScope::All, 9, None).unwrap();
     assert_eq!(made, again);
     assert!(made.files.iter().all(|file| node.store.open_sealed(file.id).unwrap().is_some()));
     let path = Path::new("/node/data").join(crate::sstable::file_name(made.files[0].id));
@@ -351,7 +351,13 @@ fn a_snapshot_of_a_backup_that_would_lack_a_damaged_file_is_refused() {
     let (meta, path) = node.store.live_files().remove(0);
     vfs.open(&path).unwrap().write_at(&[0xff; 8], meta.bytes - 8).unwrap();
     let node = node.restart();
-    let refused = node.store.create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::All, 5).unwrap_err();
+    let refused =
+        node.store.snapshotter().create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::All, 5, None).unwrap_err();
     assert!(matches!(refused, Error::Quarantined { .. }), "{refused:?}");
-    assert!(node.store.create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::Table(OTHER), 5).is_ok());
+    assert!(
+        node.store
+            .snapshotter()
+            .create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::Table(OTHER), 5, None)
+            .is_ok()
+    );
 }

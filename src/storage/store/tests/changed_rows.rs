@@ -38,7 +38,7 @@ fn prove(store: &Store, mark: Mark) {
 fn changes(store: &Store, job: u64, vnode: Vnode) -> Option<BTreeSet<PartitionKey>> {
     let mut keys = BTreeSet::new();
     let mut reader = store.changed_rows().reader(TABLE, mark(store, job));
-    let proven_at = reader.read(store.changed_rows(), (vnode, None), &mut 0, &mut |key, _| {
+    let proven_at = reader.read(store.changed_rows(), vnode, None, &mut 0, &mut |key, _| {
         keys.insert(key);
         true
     });

@@ -173,7 +173,7 @@ fn b020_a_switch_is_exact_while_writes_go_on() {
                 }
             });
             while !writing.is_finished() {
-                store.flush_next().unwrap();
+                store.flusher().flush_next().unwrap();
             }
         });
         drop(node);
@@ -250,7 +250,7 @@ fn b044_replay_begins_at_the_least_unflushed_position() {
         }
         node.store.flush(Some(if round % 2 == 0 { TABLE } else { OTHER })).unwrap();
         node = node.restart();
-        node.store.flush_next().unwrap();
+        node.store.flusher().flush_next().unwrap();
         node = node.restart();
         for table in [TABLE, OTHER] {
             let found = node.read(ReadCommand { table, ..scan() });
@@ -277,7 +277,7 @@ fn b097_a_clean_table_does_not_hold_the_log() {
     // A table that is written once holds it, until the log asks for a flush of just that table.
     node.write(&put(2, 1, 1));
     let mut rounds = 0;
-    while !node.store.wants_flush() {
+    while !node.store.flusher().wants_flush() {
         rounds += 1;
         assert!(rounds < 10_000, "the log grows without end");
         node.write(&other(rows(1, [(rounds, value(&"x".repeat(4_000), 1))])));
@@ -285,7 +285,7 @@ fn b097_a_clean_table_does_not_hold_the_log() {
             node.store.flush(Some(OTHER)).unwrap();
         }
     }
-    assert!(node.store.flush_next().unwrap());
+    assert!(node.store.flusher().flush_next().unwrap());
     assert!(!node.store.memory.tables.load().get(&TABLE).unwrap().view().has_unflushed());
 }
 
@@ -371,7 +371,7 @@ fn b106_nothing_is_not_everything() {
     let mut node = Node::new();
     node.write(&Mutation::new(TABLE, partition_key(1)));
     assert_eq!(node.store.status().memtable_bytes, 0);
-    assert!(!node.store.flush_next().unwrap());
+    assert!(!node.store.flusher().flush_next().unwrap());
     node.write(&put(1, 1, 1));
     let empty = Slice { start: row_key(1).after(), end: row_key(1).before() };
     assert_eq!(node.read(read_partition(1, vec![empty], Direction::Forward)), []);

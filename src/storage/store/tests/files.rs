@@ -146,16 +146,16 @@ fn a_store_over_its_budget_takes_no_writes_until_it_is_flushed() {
     while node.store.memory.memtable_bytes() <= options().memtable_budget_bytes {
         node.write(&rows(1, [(node.sequence as i32, value(&"x".repeat(4_000), 1))]));
     }
-    assert!(node.store.wants_flush());
+    assert!(node.store.flusher().wants_flush());
     let record = node.record(&rows(1, [(0, value("v", 1))]));
     let log_bytes = node.store.status().log_bytes;
     let mut ends = Vec::new();
-    assert!(!node.store.can_append_at_once(std::slice::from_ref(&record)));
+    assert!(!node.store.log_writer().can_append_at_once(std::slice::from_ref(&record)));
     let outcome = node.store.append(&[record], &mut ends);
     assert!(matches!(outcome, Err(Error::Busy { .. })) && ends.is_empty());
     assert_eq!(node.store.status().log_bytes, log_bytes);
-    assert!(node.store.flush_next().unwrap());
-    assert!(!node.store.wants_flush());
+    assert!(node.store.flusher().flush_next().unwrap());
+    assert!(!node.store.flusher().wants_flush());
     node.write(&rows(1, [(0, value("v", 1))]));
 }
 
@@ -166,15 +166,15 @@ fn an_append_is_immediate_unless_it_changes_the_segment_or_the_log_is_locked() {
         let record = node.record(&rows(1, [(0, value(&"x".repeat(3_000), 1))]));
         let (segment, mut ends) = (node.store.log.lock().end().segment, Vec::new());
         let records = [record];
-        let is_immediate = node.store.can_append_at_once(&records);
+        let is_immediate = node.store.log_writer().can_append_at_once(&records);
         node.store.append(&records, &mut ends).unwrap();
         assert_eq!(is_immediate, ends[0].segment == segment);
     }
     let small = [node.record(&rows(1, [(0, value("v", 1))]))];
     let log = node.store.log.lock();
-    assert!(log.end().segment > 2 && !node.store.can_append_at_once(&small));
+    assert!(log.end().segment > 2 && !node.store.log_writer().can_append_at_once(&small));
     drop(log);
-    assert!(node.store.can_append_at_once(&small));
+    assert!(node.store.log_writer().can_append_at_once(&small));
 }
 
 fn meta(id: u128) -> SstableMeta {

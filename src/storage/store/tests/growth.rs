@@ -193,9 +193,9 @@ fn writes_and_flushes_cost_the_same_with_ten_times_the_tables() {
         ids.iter().for_each(|id| node.write(&put(*id, "v")));
         let write = steps::taken_by(|| {
             node.write(&put(ids[7], &"x".repeat(4_000)));
-            node.store.wants_flush()
+            node.store.flusher().wants_flush()
         });
-        let flush = steps::taken_by(|| assert!(node.store.flush_next().unwrap()));
+        let flush = steps::taken_by(|| assert!(node.store.flusher().flush_next().unwrap()));
         assert_eq!(node.store.live_files()[0].0.table, ids[7], "the largest memtable is flushed first");
         assert_eq!(node.store.memory.memtable_bytes(), node.store.status().memtable_bytes);
         vec![("write", write), ("flush", flush)]
@@ -209,7 +209,7 @@ fn a_table_dropped_without_a_snapshot_frees_its_memory_and_its_log() {
     (0..50).for_each(|row| node.write(&rows(1, [(row, value(&"x".repeat(1_000), 1))])));
     let (held, table) = (node.store.memory.memtable_bytes(), node.store.memory.tables.load()[&TABLE].clone());
     node.store.table_lifecycle().set_tables(&[spec(OTHER)]).unwrap();
-    assert!(!node.store.flush_next().unwrap());
+    assert!(!node.store.flusher().flush_next().unwrap());
     assert!(held > 50_000 && node.store.memory.memtable_bytes() == held);
     node.store.table_lifecycle().let_go(0).unwrap();
     // A reader or a flush may still hold the table.

@@ -185,7 +185,7 @@ impl Indexed {
     fn fill(&mut self, partitions: std::ops::Range<i32>) {
         for number in partitions {
             self.put(number, 0, NUMBER, int(number));
-            if self.node.store.wants_flush() {
+            if self.node.store.flusher().wants_flush() {
                 self.node.flush();
             }
         }

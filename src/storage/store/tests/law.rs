@@ -152,7 +152,7 @@ proptest! {
                 Step::WriteAndFlush(mutation) => {
                     node.write(&mutation);
                     naive.apply(&mutation);
-                    node.store.flush_next().unwrap();
+                    node.store.flusher().flush_next().unwrap();
                 }
                 Step::Flush => node.flush(),
                 Step::Compact => drop(node.store.compactor().compact_next(0, &Unpaced).unwrap()),
@@ -289,7 +289,7 @@ fn no_read_misses_a_row_while_memtables_and_files_change() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done() {
-                node.store.flush_next().unwrap();
+                node.store.flusher().flush_next().unwrap();
             }
         });
         scope.spawn(|| {

@@ -80,7 +80,7 @@ fn foreign_data_is_dropped_once_the_plan_has_ended() {
     assert_eq!((node.store.status().memtable_bytes, node.store.status().snapshots), (0, 0));
     assert_eq!((fragments(&node, MOVED), fragments(&node, kept())), (None, Some(3)));
     assert!(!node.store.received().contains_key(&slice(MOVED)));
-    node.store.create_backup_snapshot(Uuid::nil(), SnapshotScope::All, 1).unwrap();
+    node.store.snapshotter().create_backup_snapshot(Uuid::nil(), SnapshotScope::All, 1, None).unwrap();
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn kept_log_asks_for_no_flush() {
     }
     assert!(node.store.status().log_kept_bytes > 4 << 20);
     node.write(&Mutation { table: OTHER, ..rows(1, [(0, value("v", 1))]) });
-    assert!(!node.store.wants_flush());
+    assert!(!node.store.flusher().wants_flush());
 }
 
 #[test]
@@ -290,11 +290,11 @@ fn an_idle_node_closes_past_a_refused_group_once_that_is_void() {
     faulty.fail(Operation::Write, 1, Fault::ShortWrite);
     node.store.append(&[refused], &mut Vec::new()).unwrap_err();
     faulty.fail(Operation::Write, 1, Fault::Full);
-    node.store.void_refused_appends().unwrap_err();
+    node.store.log_writer().void_refused_appends().unwrap_err();
     assert_eq!(node.store.close_through(Stamp(9)), Stamp(4));
     // A group that has not reached the log yet still counts.
     node.store.begin_append(Stamp(8));
-    node.store.void_refused_appends().unwrap();
+    node.store.log_writer().void_refused_appends().unwrap();
     assert_eq!(node.store.close_through(Stamp(9)), Stamp(7));
     node.write(&rows(1, [(1, value("v", 1))]));
     assert_eq!(node.store.close_through(Stamp(9)), Stamp(9));

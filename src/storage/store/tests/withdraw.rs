@@ -64,7 +64,7 @@ fn is_withdrawn(node: &Node) {
     assert_eq!(*node.store.withdrawn(), BTreeMap::from([(slice(lost), 4)]));
     assert_eq!(node.store.received_of(slice(lost)), ReceivedSet::default());
     assert!(!node.store.received_of(slice(kept)).is_empty());
-    let backup = node.store.create_backup_snapshot(Uuid::nil(), SnapshotScope::All, 1);
+    let backup = node.store.snapshotter().create_backup_snapshot(Uuid::nil(), SnapshotScope::All, 1, None);
     assert!(matches!(backup, Err(Error::Withdrawn { .. })), "it could not hold this node's part");
 }
 

@@ -41,7 +41,7 @@ const LOG_BYTES_PER_BUDGET: u64 = 2;
 const LOG_SEGMENTS_LEAST: u64 = 4;
 
 /// Chooses memtables and writes them to SSTables, one at a time.
-pub(in crate::store) struct Flusher<'a> {
+pub struct Flusher<'a> {
     options: &'a StoreOptions,
     memory: &'a Memory,
     log: &'a Mutex<CommitLog>,
@@ -56,14 +56,18 @@ pub(in crate::store) struct Flusher<'a> {
 }
 
 impl Flusher<'_> {
-    /// See [`Store::wants_flush`].
-    fn wants_flush(&self) -> bool {
+    /// Whether memtables hold more than half their budget, or the log pins too many segments: it is time to flush.
+    pub fn wants_flush(&self) -> bool {
         self.memory.memtable_bytes() > self.options.memtable_budget_bytes / 2
             || (self.log_is_long() && self.next_to_flush(true).is_some())
     }
 
-    /// Flushes the most urgent table, and returns whether there was one. A memtable that is already frozen comes first.
-    fn flush_next(&self) -> Result<bool> {
+    /// Freezes and flushes the memtable that frees the most memory, whatever its size. Returns `false` if all are
+    /// empty.
+    ///
+    /// A memtable left over from a failed flush comes first. When the log is long, the table that pins its oldest
+    /// segment is chosen.
+    pub fn flush_next(&self) -> Result<bool> {
         let _one_at_a_time = self.flushing.lock();
         let Some(table) = &self.next_to_flush(self.log_is_long()) else { return Ok(false) };
 
@@ -175,7 +179,9 @@ impl Flusher<'_> {
 }
 
 impl Store {
-    pub(in crate::store) fn flusher(&self) -> Flusher<'_> {
+    /// Borrows the store as a [`Flusher`].
+    #[inline]
+    pub fn flusher(&self) -> Flusher<'_> {
         Flusher {
             options: &self.options,
             memory: &self.memory,
@@ -189,20 +195,6 @@ impl Store {
             log_releaser: self.log_releaser(),
             indexer: self.indexer(),
         }
-    }
-
-    /// Whether memtables hold more than half their budget, or the log pins too many segments: it is time to flush.
-    pub fn wants_flush(&self) -> bool {
-        self.flusher().wants_flush()
-    }
-
-    /// Freezes and flushes the memtable that frees the most memory, whatever its size. Returns `false` if all are
-    /// empty.
-    ///
-    /// A memtable left over from a failed flush comes first. When the log is long, the table that pins its oldest
-    /// segment is chosen.
-    pub fn flush_next(&self) -> Result<bool> {
-        self.flusher().flush_next()
     }
 
     /// Freezes and flushes every memtable, or those of one table.

@@ -27,7 +27,7 @@ pub(super) mod log_release;
 pub(super) mod staged;
 
 /// Appends records to the commit log, syncs it, and discards the segments that are not needed any more.
-pub(super) struct LogWriter<'a> {
+pub struct LogWriter<'a> {
     options: &'a StoreOptions,
     memory: &'a Memory,
     log: &'a Mutex<CommitLog>,
@@ -71,22 +71,26 @@ impl LogWriter<'_> {
         Ok(unsynced.end())
     }
 
-    /// See [`Store::can_append_at_once`].
-    fn can_append_at_once<R: AsRef<CheckedRecord>>(&self, records: &[R]) -> bool {
+    /// Whether [`Store::append`] would only copy `records` to the page cache: the memtables have ample room, the log is
+    /// not locked or being synced, and its segment need not change. This is a hint, and never blocks on the disk.
+    pub fn can_append_at_once<R: AsRef<CheckedRecord>>(&self, records: &[R]) -> bool {
         self.memory.memtable_bytes() <= self.options.memtable_budget_bytes / 4 * 3
             && self.log.try_lock().is_some_and(|log| log.can_append_at_once(records))
     }
 
-    /// See [`Store::void_refused_appends`].
-    fn void_refused_appends(&self) -> Result<()> {
+    /// Makes sure that records which the log has refused are never replayed. Until then they hold back the closed
+    /// timestamp. The next append does the same, but an idle node may have none, so call this periodically.
+    pub fn void_refused_appends(&self) -> Result<()> {
         let mut log = self.log.lock();
         log.void_refused()?;
         self.memory.mutation_ids.lock().forget_refused();
         Ok(())
     }
 
-    /// See [`Store::prepare_log`].
-    fn prepare_log(&self, rest: &mut dyn FnMut()) -> Result<()> {
+    /// Fills a spare log file in advance, so that the next segment need not wait for one. Does nothing while the log is
+    /// hardly used. Call it periodically, and not on the thread that appends. `rest` is called after each MiB, so that
+    /// the caller can throttle the work.
+    pub fn prepare_log(&self, rest: &mut dyn FnMut()) -> Result<()> {
         let spares = {
             let log = self.log.lock();
             if log.is_hardly_used() {
@@ -108,8 +112,9 @@ impl LogWriter<'_> {
 }
 
 impl Store {
+    /// Borrows the store as a [`LogWriter`].
     #[inline]
-    pub(super) fn log_writer(&self) -> LogWriter<'_> {
+    pub fn log_writer(&self) -> LogWriter<'_> {
         LogWriter { options: &self.options, memory: &self.memory, log: &self.log }
     }
 
@@ -135,25 +140,6 @@ impl Store {
     /// the index and error of each record that failed.
     pub fn insert_all<R: AsRef<CheckedRecord>>(&self, records: &[R], ends: &[Position]) -> Vec<(usize, Error)> {
         self.memory.insert_all(records, ends)
-    }
-
-    /// Whether [`Store::append`] would only copy `records` to the page cache: the memtables have ample room, the log is
-    /// not locked or being synced, and its segment need not change. This is a hint, and never blocks on the disk.
-    pub fn can_append_at_once<R: AsRef<CheckedRecord>>(&self, records: &[R]) -> bool {
-        self.log_writer().can_append_at_once(records)
-    }
-
-    /// Makes sure that records which the log has refused are never replayed. Until then they hold back the closed
-    /// timestamp. The next append does the same, but an idle node may have none, so call this periodically.
-    pub fn void_refused_appends(&self) -> Result<()> {
-        self.log_writer().void_refused_appends()
-    }
-
-    /// Fills a spare log file in advance, so that the next segment need not wait for one. Does nothing while the log is
-    /// hardly used. Call it periodically, and not on the thread that appends. `rest` is called after each MiB, so that
-    /// the caller can throttle the work.
-    pub fn prepare_log(&self, rest: &mut dyn FnMut()) -> Result<()> {
-        self.log_writer().prepare_log(rest)
     }
 
     /// Makes everything durable and seals the log, so that the next start finds a clean end. Afterwards writes are

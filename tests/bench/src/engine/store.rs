@@ -48,7 +48,7 @@ pub fn open_with(directory: &Path, memtable_budget_bytes: u64, cache_bytes: u64)
         label: Default::default(),
     };
     let store = Store::open(Arc::new(DiskVfs), options, log::identity(), &[table])?;
-    store.prepare_log(&mut || ())?;
+    store.log_writer().prepare_log(&mut || ())?;
     Ok(store)
 }
 
@@ -61,10 +61,10 @@ pub fn load(store: &Store, records: &[CheckedRecord]) -> Result<u64> {
         if let Some((_, error)) = store.insert_all(group, &ends).pop() {
             return Err(error.into());
         }
-        if store.wants_flush() {
-            store.flush_next()?;
+        if store.flusher().wants_flush() {
+            store.flusher().flush_next()?;
             while store.compactor().compact_next(0, &Unpaced)? {}
-            store.prepare_log(&mut || ())?;
+            store.log_writer().prepare_log(&mut || ())?;
         }
     }
     Ok(records.len() as u64)

@@ -119,7 +119,7 @@ impl Nominator<'_> {
             return Err(Error::Withdrawn { table: command.table, vnode: command.vnode_bits.vnode(collector.tokens.0) });
         }
         let runs = once_with(|| vnode_runs::collect(collector.vnodes())).flatten();
-        let base = self.reader.admit_vnodes((spec.keyspace, command.table), &view, runs, IfMissing::Merge(access))?;
+        let base = self.reader.admit_vnodes(spec.keyspace, command.table, &view, runs, IfMissing::Merge(access))?;
 
         let searched = self.search_sources(&view, plan.as_ref(), &mut collector);
         let plan = plan.filter(|plan| plan.scorer.is_none());

@@ -115,7 +115,7 @@ impl Nominator<'_> {
             return Err(Error::Withdrawn { table: command.table, vnode });
         }
         let runs = once_with(|| vnode_runs::collect(command.vnodes.iter())).flatten();
-        let base = self.reader.admit_vnodes((spec.keyspace, command.table), &view, runs, IfMissing::Merge(access))?;
+        let base = self.reader.admit_vnodes(spec.keyspace, command.table, &view, runs, IfMissing::Merge(access))?;
 
         let mut walk = Walk {
             command,

@@ -264,7 +264,7 @@ fn nominations_agree_with_a_naive_model_on_random_histories() {
                     writes.push(write);
                 }
             }
-            if indexed.node.store.wants_flush() {
+            if indexed.node.store.flusher().wants_flush() {
                 indexed.node.flush();
             }
         }

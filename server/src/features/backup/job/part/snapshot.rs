@@ -42,8 +42,7 @@ pub(super) fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> tref
     // others.
     let mut indexes = PinnedIndexes::default();
     indexes.add_live(store);
-    let snapshot =
-        store.snapshotter().create_part_snapshot(backup, (snapshot_scope(scope), true), now_us, Some(required))?;
+    let snapshot = store.snapshotter().create_backup_snapshot(backup, snapshot_scope(scope), now_us, Some(required))?;
     indexes.add_live(store);
     indexes.retain(|sstable| snapshot.holds(sstable));
 

@@ -236,7 +236,8 @@ impl Source {
         let mut listed = Vec::new();
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
-            let snapshot = node.store.create_backup_snapshot(BACKUP, SnapshotScope::All, 0).unwrap();
+            let snapshot =
+                node.store.snapshotter().create_backup_snapshot(BACKUP, SnapshotScope::All, 0, None).unwrap();
             for meta in &snapshot.files {
                 let file = node.store.open_sealed(meta.id).unwrap().unwrap();
                 let mut bytes = vec![0; meta.bytes as usize];
