@@ -132,7 +132,10 @@ impl Node {
             while let Some((place, hint)) = self.running().hints.get_mut(&node).unwrap().next(now) {
                 sim.note(|| format!("{own} sends a hint for {node}, {place:?}"));
                 let sent = self.coordinate(sim, |coordinator| {
-                    coordinator.node.route_hint(node, place, &hint).and_then(|routed| coordinator.send_hint(routed))
+                    coordinator
+                        .node
+                        .route_hint(node, place, &hint)
+                        .and_then(|routed| coordinator.replicator().send_hint(routed))
                 });
                 if let Err(outcome) = sent {
                     self.running().hints.get_mut(&node).unwrap().finish(place, outcome, now.instant);

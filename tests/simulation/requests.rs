@@ -49,7 +49,7 @@ impl Node {
 
     fn start_write(&mut self, sim: &mut Sim, request: WriteRequest, caller: Caller) {
         let writer = Writer::new(sim, &request, caller);
-        self.coordinate(sim, |coordinator| coordinator.write(request, writer));
+        self.coordinate(sim, |coordinator| coordinator.writes().write(request, writer));
     }
 
     /// Starts the read of one page.
@@ -80,13 +80,13 @@ impl Node {
         let suspension = self.state.suspensions().suspended(id).map(|_| self.state.suspensions().suspension_count(id));
         let reader = Reader { call, demand: sim.shape.demand(level, self.at), began_us: sim.now_us, suspension };
         if !call.is_multiple_of(4) {
-            return self.coordinate(sim, |coordinator| coordinator.read([(request, reader)]));
+            return self.coordinate(sim, |coordinator| coordinator.reads().read([(request, reader)]));
         }
         // Every value passes this filter, so the history can hold it to the guarantees of a plain read.
         let test = Test::Range { lower: Some(Limit { value: Bytes::new(), inclusive: true }), upper: None };
         let predicates = vec![Predicate { column: VALUE, test, analyzer: Analyzer::default() }];
         let filter = Arc::new(Filter { predicates, columns: Some(vec![VALUE]), ..Filter::default() });
-        self.coordinate(sim, |coordinator| coordinator.search(request, filter, reader));
+        self.coordinate(sim, |coordinator| coordinator.searches().search(request, filter, reader));
     }
 
     /// Executes a peer's request.

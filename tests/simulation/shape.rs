@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
 use trefoil_meta::ring::Zone;
-use trefoil_model::{KeyspaceId, NodeId, TableId, Timestamps, Vnode, VnodeBits};
+use trefoil_model::{NodeId, Timestamps, Vnode, VnodeBits};
 use trefoil_storage::received::namer::CLOSED_BEHIND_US;
 use uuid::Uuid;
 

@@ -116,7 +116,7 @@ impl BlockingLane {
 
         self.call(move |lane, sender| {
             let reader = Reader::Blocking(PageReceiver { times: Mutex::default(), fragments, sender });
-            lane.coordinate(|coordinator| coordinator.read([(request, reader)]));
+            lane.coordinate(|coordinator| coordinator.reads().read([(request, reader)]));
         })
     }
 
@@ -125,7 +125,9 @@ impl BlockingLane {
         let deadline = clock::after(self.timeout());
         self.call(move |lane, sender| {
             let caller = acknowledging(sender);
-            lane.coordinate(|coordinator| coordinator.write_encoded(mutation, level, observed, deadline, caller));
+            lane.coordinate(|coordinator| {
+                coordinator.serial_ops().write_encoded(mutation, level, observed, deadline, caller)
+            });
         })
     }
 
@@ -134,7 +136,9 @@ impl BlockingLane {
         let deadline = clock::after(self.timeout());
         self.begin(move |lane, sender| {
             let caller = acknowledging(sender);
-            lane.coordinate(|coordinator| coordinator.write_compensation(mutation, level, kind, deadline, caller));
+            lane.coordinate(|coordinator| {
+                coordinator.serial_ops().write_compensation(mutation, level, kind, deadline, caller)
+            });
         })
     }
 
@@ -143,7 +147,9 @@ impl BlockingLane {
         let deadline = clock::after(self.timeout());
         self.begin(move |lane, sender| {
             let caller = acknowledging(sender);
-            lane.coordinate(|coordinator| coordinator.write_salvaged(mutation, level, logged_at, deadline, caller));
+            lane.coordinate(|coordinator| {
+                coordinator.serial_ops().write_salvaged(mutation, level, logged_at, deadline, caller)
+            });
         })
     }
 

@@ -165,7 +165,7 @@ impl Admitted {
         }
 
         let replica = self.replica;
-        lane.coordinate(|coordinator| coordinator.read_fragments(reads, replica));
+        lane.coordinate(|coordinator| coordinator.reads().read_fragments(reads, replica));
     }
 
     pub(super) fn fail(self, error: &v1::Error) {

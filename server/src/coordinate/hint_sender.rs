@@ -36,6 +36,6 @@ impl Postman for LanePostman {
         let lane = self.lane(target);
         // Routing may wait for the replication state, so it must not hold the lane's lock.
         let routed = lane.with_node(|node| node.route_hint(target, place, hint))?;
-        lane.coordinate(|coordinator| coordinator.send_hint(routed))
+        lane.coordinate(|coordinator| coordinator.replicator().send_hint(routed))
     }
 }

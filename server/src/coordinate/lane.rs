@@ -182,14 +182,14 @@ impl Lane {
     pub(crate) fn replay_batches(&self, open: Vec<OpenBatch>) {
         self.coordinate(|coordinator| {
             for batch in open {
-                coordinator.replay_batch(batch);
+                coordinator.serial_ops().replay_batch(batch);
             }
         });
     }
 
     /// Ends all writes because the node is stopping. Replicas that have not acknowledged get hints.
     pub fn give_up_writes(&self) {
-        self.coordinate(|coordinator| coordinator.end_all_writes());
+        self.coordinate(|coordinator| coordinator.replicator().end_all_writes());
     }
 
     /// Whether no peer waits for the node's own replica.

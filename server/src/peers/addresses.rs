@@ -64,7 +64,7 @@ impl Addresses {
         self.0.lock().heard_cql.get(&node).map(|(_, address)| address.clone()).filter(|address| !address.is_empty())
     }
 
-    /// This node's announcement. There is none at cluster level 1.
+    /// This node's announcement. There is none before [`Addresses::announce`].
     pub(crate) fn own(&self) -> Option<NodeAddresses> {
         self.0.lock().own.clone()
     }

@@ -1,4 +1,4 @@
-//! A consumer's position in a change stream, and its encoding (docs/formats.md, "Change cursor"). Cluster level 4.
+//! A consumer's position in a change stream, and its encoding (docs/formats.md, "Change cursor").
 
 use std::collections::BTreeMap;
 

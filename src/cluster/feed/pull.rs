@@ -1,4 +1,4 @@
-//! The messages of a pull, by which a gateway gets changes from a replica. Cluster level 4.
+//! The messages of a pull, by which a gateway gets changes from a replica.
 //!
 //! A replica keeps no state per consumer. A pull without vnodes is a poll: it only asks which vnodes have changed.
 
@@ -32,7 +32,7 @@ pub struct Pull {
     pub since: Option<Mark>,
     /// The vnodes to pull. They are served in this order, each with a share of the bytes.
     pub vnodes: Vec<VnodePull>,
-    /// For some of them, the ID from which the replica's notes follow the changes. Cluster level 5.
+    /// For some of them, the ID from which the replica's notes follow the changes.
     pub notes: BTreeMap<Vnode, MutationName>,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trefoil_model::{Stamp, TableId, wire_struct};
 
-/// The extent of one batch, or of several. Replicas report it from cluster level 6.
+/// The extent of one batch, or of several.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Extent {
     /// The bytes that all replicas have read, as `repair.disk_mib_per_s` counts them.

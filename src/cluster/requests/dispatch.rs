@@ -87,16 +87,16 @@ impl<H: Host> Coordinator<'_, H> {
                 None
             }
             Op::Counter(counter) => {
-                self.counters().on_counter_reply(counter, reply);
+                self.writes().on_counter_reply(counter, reply);
                 None
             }
             Op::Hint(hint) => {
-                self.hint_sender().on_hint_reply(*hint, reply);
+                self.replicator().on_hint_reply(*hint, reply);
                 None
             }
-            Op::Serial(proposer) => self.paxos().on_serial_reply(proposer, from, reply),
+            Op::Serial(proposer) => self.serial_ops().on_serial_reply(proposer, from, reply),
             Op::Handoff(handoff) => {
-                self.handoffs().on_handoff_reply(*handoff, reply);
+                self.serial_ops().on_handoff_reply(*handoff, reply);
                 None
             }
             Op::Unstamped(_)
@@ -120,8 +120,8 @@ impl<H: Host> Coordinator<'_, H> {
     /// Handles deadlines, retries and speculative reads. Call it every 10 ms unless [`super::InFlight::is_idle`].
     pub fn sweep(&mut self) {
         self.serve_schema_waiters();
-        self.counters().expire_counter_waiters();
-        self.paxos().expire_serial_waiters();
+        self.writes().expire_counter_waiters();
+        self.serial_ops().expire_serial_waiters();
 
         let mut steps = Vec::new();
         for id in self.in_flight.ops.due(self.node.host.now()) {
@@ -141,7 +141,7 @@ impl<H: Host> Coordinator<'_, H> {
             Op::View(read) => self.searches().on_view_due(id, read),
             Op::Fetch(fetch) => self.searches().on_fetch_due(id, fetch),
             Op::Asked(_) => None,
-            Op::Counter(counter) => Some(self.counters().on_counter_due(counter)),
+            Op::Counter(counter) => Some(self.writes().on_counter_due(counter)),
             Op::Write(write) => self.writes().on_write_due(id, write),
             Op::Relay(relay) => self.local_replica().send_answers(relay),
             Op::Unstamped(unstamped) => {
@@ -153,12 +153,12 @@ impl<H: Host> Coordinator<'_, H> {
                 None
             }
             Op::Hint(hint) => {
-                self.hint_sender().finish_hint(*hint, Outcome::Lost);
+                self.replicator().finish_hint(*hint, Outcome::Lost);
                 None
             }
-            Op::Serial(proposer) => self.paxos().on_serial_due(proposer),
+            Op::Serial(proposer) => self.serial_ops().on_serial_due(proposer),
             Op::Handoff(handoff) => {
-                self.handoffs().on_handoff_due(*handoff);
+                self.serial_ops().on_handoff_due(*handoff);
                 None
             }
             Op::Served(_) | Op::Batch(_) | Op::Active => Some(op),
@@ -181,14 +181,14 @@ impl<H: Host> Coordinator<'_, H> {
                 self.writes().write_under(*request, writer, placement, until);
             }
             Waiting::Forward(forward) => self.writes().forward_after_drop(forward),
-            Waiting::Handoff(handoff) => self.handoffs().hand_off_after_drop(*handoff),
-            Waiting::Batch(parts, caller) => self.batches().logged_batch(parts, caller),
-            Waiting::Part(waiting) => self.parts().retry_part(*waiting),
+            Waiting::Handoff(handoff) => self.serial_ops().hand_off_after_drop(*handoff),
+            Waiting::Batch(parts, caller) => self.serial_ops().logged_batch(parts, caller),
+            Waiting::Part(waiting) => self.serial_ops().retry_part(*waiting),
             Waiting::CounterDeletion(request, writer, until) => {
                 self.writes().delete_counters_at(request, writer, until)
             }
-            Waiting::Counter(counter) if now < counter.deadline() => self.counters().read_shard(counter),
-            Waiting::Counter(counter) => self.counters().abort_increment(counter, NoStamp::Soon.into()),
+            Waiting::Counter(counter) if now < counter.deadline() => self.writes().read_shard(counter),
+            Waiting::Counter(counter) => self.writes().abort_increment(counter, NoStamp::Soon.into()),
         }
     }
 
@@ -206,13 +206,13 @@ impl<H: Host> Coordinator<'_, H> {
                 self.traced(trace, |this| this.writes().on_probed(request, writer, failure.map_or(Ok(seen), Err)));
             }
             DeferredWork::Counter(counter) => {
-                self.traced(counter.trace.clone(), |this| this.counters().read_shard(counter))
+                self.traced(counter.trace.clone(), |this| this.writes().read_shard(counter))
             }
-            DeferredWork::Turn(turn) => self.paxos().take_turn(turn),
+            DeferredWork::Turn(turn) => self.serial_ops().take_turn(turn),
             DeferredWork::Step(id, result) => {
                 let next = match self.in_flight.ops.take(id) {
-                    Some(Op::Batch(batch)) => self.batches().on_batch_step(batch, *result),
-                    Some(Op::Serial(proposer)) => self.paxos().on_serial_step(proposer, *result),
+                    Some(Op::Batch(batch)) => self.serial_ops().on_batch_step(batch, *result),
+                    Some(Op::Serial(proposer)) => self.serial_ops().on_serial_step(proposer, *result),
                     Some(_) => unreachable!("no other operation has steps"),
                     // A round has gone on without its early read.
                     None => return,

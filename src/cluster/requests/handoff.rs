@@ -18,7 +18,7 @@ use super::messages::{Reply, ToPeer};
 use super::operation::TableView;
 use super::recipient::Caller;
 use super::replica::admission::Obstacle;
-use super::roles::Handoffs;
+use super::roles::SerialOps;
 use super::serial::SerialRequest;
 use super::truncation::DROPPED;
 use super::write::forward::is_refusal;
@@ -82,7 +82,7 @@ impl<H: Host> Context<'_, H> {
     }
 }
 
-impl<H: Host> Handoffs<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Sends an operation to the first of `candidates` that is connected.
     pub(super) fn hand_off(
         &mut self,
@@ -169,7 +169,7 @@ impl<H: Host> Handoffs<'_, '_, H> {
         }
         match handoff.subject {
             Subject::Serial(request, origin) if TableView::successor(state, &request.read.table.table).is_some() => {
-                self.paxos().route_serial(*request, origin, handoff.caller);
+                self.route_serial(*request, origin, handoff.caller);
             }
             _ => self.fail_handoff(handoff, Failure::table_dropped()),
         }
@@ -204,26 +204,26 @@ impl<H: Host> Handoffs<'_, '_, H> {
             Body::Lead { origin, serial, read, program } => match TableView::of(self.node.state, read.table) {
                 Some(table) => match read.resolve(table, deadline) {
                     Ok(read) if is_outdated => {
-                        return self.paxos().route_serial(SerialRequest { read, serial, program }, origin, caller);
+                        return self.route_serial(SerialRequest { read, serial, program }, origin, caller);
                     }
-                    Ok(read) => return self.paxos().lead(SerialRequest { read, serial, program }, origin, caller),
+                    Ok(read) => return self.lead(SerialRequest { read, serial, program }, origin, caller),
                     Err(error) => invalid(error),
                 },
                 None => Failure::table_dropped(),
             },
             Body::Write { mutation, level, observed } => match Part::check(mutation, level, observed, deadline) {
-                Ok(part) => return self.parts().write_part_here(part, caller),
+                Ok(part) => return self.write_part_here(part, caller),
                 Err(error) => invalid(error),
             },
             Body::BatchPart { mutation, level, observed } => match Part::check(mutation, level, observed, deadline) {
-                Ok(part) => return self.parts().write_part_here(part.after_entry(observed), caller),
+                Ok(part) => return self.write_part_here(part.after_entry(observed), caller),
                 Err(error) => invalid(error),
             },
             Body::ReplayedPart { mutation, level, observed, logged_at } => {
                 match Part::check(mutation, level, observed, deadline) {
                     Ok(part) => {
                         let part = part.after_entry(observed).replayed(logged_at);
-                        return self.parts().write_part_here(part, caller);
+                        return self.write_part_here(part, caller);
                     }
                     Err(error) => invalid(error),
                 }
@@ -232,14 +232,14 @@ impl<H: Host> Handoffs<'_, '_, H> {
                 match Part::check(mutation, level, observed, deadline) {
                     Ok(part) => {
                         let part = part.after_entry(observed).with_clock_reading(Some(timestamp));
-                        return self.parts().write_part_here(part, caller);
+                        return self.write_part_here(part, caller);
                     }
                     Err(error) => invalid(error),
                 }
             }
             Body::Compensation { mutation, level, compensation } => {
                 match Part::check(mutation, level, compensation.reversal.until, deadline) {
-                    Ok(part) => return self.parts().write_part_here(part.compensating(Some(compensation)), caller),
+                    Ok(part) => return self.write_part_here(part.compensating(Some(compensation)), caller),
                     Err(error) => invalid(error),
                 }
             }

@@ -14,8 +14,8 @@
 //!
 //! | part | job |
 //! |---|---|
-//! | `entry_points`, `dispatch` | the calls of [`Coordinator`]: start operations, and pass them replies and timeouts |
-//! | `roles` | the types that do the jobs, with the state that each borrows |
+//! | `roles` | the types that start operations and do the jobs, with the state that each borrows |
+//! | `dispatch` | passes replies and timeouts to the operations |
 //! | `write`, `changes` | writes, increments and hints, and the changes that they consist of |
 //! | `read` | reads, searches and materialized views |
 //! | `serial`, `batch`, `handoff` | Paxos and logged batches, and handing their work to another node |
@@ -34,7 +34,6 @@
 mod batch;
 pub mod changes;
 mod dispatch;
-mod entry_points;
 mod failure;
 mod handoff;
 mod host;
@@ -70,6 +69,7 @@ pub use operation::{Pinned, ReadRequest, ReadTarget, ResultPage, TableView, Writ
 pub use read::Allowance;
 pub use read::search::{ElementRange, Filter, Narrowing, SearchJob, ViewSource};
 pub use replica::admission;
+pub use roles::{Reads, Replicator, Searches, SerialOps, Writes};
 pub(crate) use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};

@@ -11,8 +11,8 @@ use super::serial::SerialPartitions;
 use super::write::counters::CounterLocks;
 use super::{Context, Coordinator};
 
-/// Coordinates, forwards and retries the writes of clients. It passes increments on to [`Counters`].
-pub(super) struct Writes<'c, 'n, H: Host> {
+/// Coordinates, forwards and retries the writes of clients, and applies increments to this node's shards.
+pub struct Writes<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
     pub(super) latency: &'c mut LatencyTracker,
@@ -29,54 +29,23 @@ impl<'n, H: Host> Writes<'_, 'n, H> {
     pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
         Replicator { node: self.node, ops: self.ops }
     }
-
-    #[inline]
-    pub(super) fn counters(&mut self) -> Counters<'_, 'n, H> {
-        Counters { node: self.node, ops: self.ops, latency: self.latency, counter_locks: self.counter_locks }
-    }
 }
 
-/// Replicates encoded records, for every kind of write.
-pub(super) struct Replicator<'c, 'n, H: Host> {
-    pub(super) node: &'c mut Context<'n, H>,
-    pub(super) ops: &'c mut Ops<H::Callers>,
-}
-
-/// Applies increments to this node's shards.
-pub(super) struct Counters<'c, 'n, H: Host> {
-    pub(super) node: &'c mut Context<'n, H>,
-    pub(super) ops: &'c mut Ops<H::Callers>,
-    pub(super) latency: &'c mut LatencyTracker,
-    pub(super) counter_locks: &'c CounterLocks<H::Callers>,
-}
-
-impl<'n, H: Host> Counters<'_, 'n, H> {
-    #[inline]
-    pub(super) fn writes(&mut self) -> Writes<'_, 'n, H> {
-        Writes { node: self.node, ops: self.ops, latency: self.latency, counter_locks: self.counter_locks }
-    }
-
-    #[inline]
-    pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
-        Replicator { node: self.node, ops: self.ops }
-    }
-}
-
-/// Sends stored hints, and rescues those that come too late.
-pub(super) struct HintSender<'c, 'n, H: Host> {
+/// Replicates encoded records, for every kind of write, and sends stored hints.
+pub struct Replicator<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
 }
 
 /// Coordinates ordinary reads.
-pub(super) struct Reads<'c, 'n, H: Host> {
+pub struct Reads<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
     pub(super) latency: &'c mut LatencyTracker,
 }
 
 /// Coordinates searches and reads of materialized views.
-pub(super) struct Searches<'c, 'n, H: Host> {
+pub struct Searches<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
     pub(super) latency: &'c mut LatencyTracker,
@@ -90,15 +59,15 @@ impl<'n, H: Host> Searches<'_, 'n, H> {
     }
 }
 
-/// Leads the rounds of conditional writes and serial reads.
-pub(super) struct Paxos<'c, 'n, H: Host> {
+/// Runs conditional writes, serial reads, logged batches and writes of encoded mutations, or hands them to other nodes.
+pub struct SerialOps<'c, 'n, H: Host> {
     pub(super) node: &'c mut Context<'n, H>,
     pub(super) ops: &'c mut Ops<H::Callers>,
     pub(super) latency: &'c mut LatencyTracker,
     pub(super) partitions: &'c SerialPartitions<H::Callers>,
 }
 
-impl<'n, H: Host> Paxos<'_, 'n, H> {
+impl<'n, H: Host> SerialOps<'_, 'n, H> {
     #[inline]
     pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
         Replicator { node: self.node, ops: self.ops }
@@ -110,69 +79,8 @@ impl<'n, H: Host> Paxos<'_, 'n, H> {
     }
 
     #[inline]
-    pub(super) fn handoffs(&mut self) -> Handoffs<'_, 'n, H> {
-        Handoffs { node: self.node, ops: self.ops, latency: self.latency, partitions: self.partitions }
-    }
-
-    #[inline]
     pub(super) fn local_replica(&mut self) -> LocalReplica<'_, 'n, H> {
         LocalReplica { node: self.node, ops: self.ops, partitions: self.partitions }
-    }
-}
-
-/// Hands operations to other nodes, and starts those that are handed to this one. For the serial ones it borrows the
-/// state of [`Paxos`].
-pub(super) struct Handoffs<'c, 'n, H: Host> {
-    pub(super) node: &'c mut Context<'n, H>,
-    pub(super) ops: &'c mut Ops<H::Callers>,
-    pub(super) latency: &'c mut LatencyTracker,
-    pub(super) partitions: &'c SerialPartitions<H::Callers>,
-}
-
-impl<'n, H: Host> Handoffs<'_, 'n, H> {
-    #[inline]
-    pub(super) fn paxos(&mut self) -> Paxos<'_, 'n, H> {
-        Paxos { node: self.node, ops: self.ops, latency: self.latency, partitions: self.partitions }
-    }
-
-    #[inline]
-    pub(super) fn parts(&mut self) -> Parts<'_, 'n, H> {
-        Parts { node: self.node, ops: self.ops, latency: self.latency, partitions: self.partitions }
-    }
-}
-
-/// Coordinates writes whose mutation is already encoded. Only its [`Handoffs`] use `latency` and `partitions`.
-pub(super) struct Parts<'c, 'n, H: Host> {
-    pub(super) node: &'c mut Context<'n, H>,
-    pub(super) ops: &'c mut Ops<H::Callers>,
-    pub(super) latency: &'c mut LatencyTracker,
-    pub(super) partitions: &'c SerialPartitions<H::Callers>,
-}
-
-impl<'n, H: Host> Parts<'_, 'n, H> {
-    #[inline]
-    pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
-        Replicator { node: self.node, ops: self.ops }
-    }
-
-    #[inline]
-    pub(super) fn handoffs(&mut self) -> Handoffs<'_, 'n, H> {
-        Handoffs { node: self.node, ops: self.ops, latency: self.latency, partitions: self.partitions }
-    }
-}
-
-/// Runs logged batches. It writes their entries and parts through [`Parts`], whose state it borrows.
-pub(super) struct Batches<'c, 'n, H: Host> {
-    pub(super) node: &'c mut Context<'n, H>,
-    pub(super) ops: &'c mut Ops<H::Callers>,
-    pub(super) latency: &'c mut LatencyTracker,
-    pub(super) partitions: &'c SerialPartitions<H::Callers>,
-}
-
-impl<'n, H: Host> Batches<'_, 'n, H> {
-    #[inline]
-    pub(super) fn parts(&mut self) -> Parts<'_, 'n, H> {
-        Parts { node: self.node, ops: self.ops, latency: self.latency, partitions: self.partitions }
     }
 }
 
@@ -184,8 +92,9 @@ pub(super) struct LocalReplica<'c, 'n, H: Host> {
 }
 
 impl<'n, H: Host> Coordinator<'n, H> {
+    /// Starts writes.
     #[inline]
-    pub(super) fn writes(&mut self) -> Writes<'_, 'n, H> {
+    pub fn writes(&mut self) -> Writes<'_, 'n, H> {
         Writes {
             node: &mut self.node,
             ops: &mut self.in_flight.ops,
@@ -194,33 +103,21 @@ impl<'n, H: Host> Coordinator<'n, H> {
         }
     }
 
+    /// Sends hints, and ends writes.
     #[inline]
-    pub(super) fn replicator(&mut self) -> Replicator<'_, 'n, H> {
+    pub fn replicator(&mut self) -> Replicator<'_, 'n, H> {
         Replicator { node: &mut self.node, ops: &mut self.in_flight.ops }
     }
 
+    /// Starts reads.
     #[inline]
-    pub(super) fn counters(&mut self) -> Counters<'_, 'n, H> {
-        Counters {
-            node: &mut self.node,
-            ops: &mut self.in_flight.ops,
-            latency: &mut self.in_flight.latency,
-            counter_locks: self.counters,
-        }
-    }
-
-    #[inline]
-    pub(super) fn hint_sender(&mut self) -> HintSender<'_, 'n, H> {
-        HintSender { node: &mut self.node, ops: &mut self.in_flight.ops }
-    }
-
-    #[inline]
-    pub(super) fn reads(&mut self) -> Reads<'_, 'n, H> {
+    pub fn reads(&mut self) -> Reads<'_, 'n, H> {
         Reads { node: &mut self.node, ops: &mut self.in_flight.ops, latency: &mut self.in_flight.latency }
     }
 
+    /// Starts searches and reads of views.
     #[inline]
-    pub(super) fn searches(&mut self) -> Searches<'_, 'n, H> {
+    pub fn searches(&mut self) -> Searches<'_, 'n, H> {
         Searches {
             node: &mut self.node,
             ops: &mut self.in_flight.ops,
@@ -229,39 +126,10 @@ impl<'n, H: Host> Coordinator<'n, H> {
         }
     }
 
+    /// Starts conditional writes, logged batches and writes of encoded mutations.
     #[inline]
-    pub(super) fn paxos(&mut self) -> Paxos<'_, 'n, H> {
-        Paxos {
-            node: &mut self.node,
-            ops: &mut self.in_flight.ops,
-            latency: &mut self.in_flight.latency,
-            partitions: self.partitions,
-        }
-    }
-
-    #[inline]
-    pub(super) fn handoffs(&mut self) -> Handoffs<'_, 'n, H> {
-        Handoffs {
-            node: &mut self.node,
-            ops: &mut self.in_flight.ops,
-            latency: &mut self.in_flight.latency,
-            partitions: self.partitions,
-        }
-    }
-
-    #[inline]
-    pub(super) fn parts(&mut self) -> Parts<'_, 'n, H> {
-        Parts {
-            node: &mut self.node,
-            ops: &mut self.in_flight.ops,
-            latency: &mut self.in_flight.latency,
-            partitions: self.partitions,
-        }
-    }
-
-    #[inline]
-    pub(super) fn batches(&mut self) -> Batches<'_, 'n, H> {
-        Batches {
+    pub fn serial_ops(&mut self) -> SerialOps<'_, 'n, H> {
+        SerialOps {
             node: &mut self.node,
             ops: &mut self.in_flight.ops,
             latency: &mut self.in_flight.latency,

@@ -98,7 +98,7 @@ fn page(world: &mut World, read: Read, paging: Option<&PagingState>) -> ResultPa
         };
         let reader =
             Reader { call: PROBE, demand: sim.shape.demand(read.level, 0), began_us: sim.now_us, suspension: None };
-        node.coordinate(sim, |coordinator| coordinator.read_view(request, source, reader));
+        node.coordinate(sim, |coordinator| coordinator.searches().read_view(request, source, reader));
         world.script.run_until(|cluster| cluster.sim.probed.is_some());
         if let Some(Ok(page)) = world.script.cluster.sim.probed.take() {
             assert!(page.next.is_none() || page.next.as_ref() != paging, "a page does not advance: {read:?}");

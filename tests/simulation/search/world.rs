@@ -249,8 +249,8 @@ impl World {
             let demand = sim.shape.demand(query.level, 0);
             let reader = Reader { call: PROBE, demand, began_us: sim.now_us, suspension: None };
             node.coordinate(sim, |coordinator| match filter {
-                Some(filter) => coordinator.search(request, Arc::new(filter.clone()), reader),
-                None => coordinator.read([(request, reader)]),
+                Some(filter) => coordinator.searches().search(request, Arc::new(filter.clone()), reader),
+                None => coordinator.reads().read([(request, reader)]),
             });
             self.script.run_until(|cluster| cluster.sim.probed.is_some());
             if let Some(Ok(page)) = self.script.cluster.sim.probed.take() {

@@ -136,13 +136,15 @@ impl Node {
             Request::Write(partition, _) => (partition, Some(Bytes::copy_from_slice(&number.to_be_bytes()))),
             Request::Batch(parts) => {
                 let parts = parts.into_iter().map(|part| self.part(sim, part, number as u64, level)).collect();
-                self.coordinate(sim, |coordinator| coordinator.logged_batch(parts, number));
+                self.coordinate(sim, |coordinator| coordinator.serial_ops().logged_batch(parts, number));
                 return number;
             }
         };
         let read = adjust(tables::read(sim, tables::view(self, table_of(partition)), partition, level));
         let serial = if is_local(partition) { SerialLevel::LocalSerial } else { SerialLevel::Serial };
-        self.coordinate(sim, |coordinator| coordinator.serial(SerialRequest { read, serial, program }, number));
+        self.coordinate(sim, |coordinator| {
+            coordinator.serial_ops().serial(SerialRequest { read, serial, program }, number)
+        });
         number
     }
 
@@ -175,7 +177,7 @@ impl Node {
         let body = WriteBody::Changes(vec![change]);
         let part = self.part(sim, (table_of(partition), partition), number as u64, level);
         let part = WriteRequest { body, key: tables::key(partition), default_timestamp, ..part };
-        self.coordinate(sim, |coordinator| coordinator.logged_batch(vec![part], number));
+        self.coordinate(sim, |coordinator| coordinator.serial_ops().logged_batch(vec![part], number));
         number
     }
 
@@ -190,7 +192,7 @@ impl Node {
         self.timer(sim, REPLAY_US, Timer::ReplayBatches);
         let (own, state, now) = (self.id(), self.state.clone(), Stamp(self.wall_us(sim)));
         for open in open_batches(&self.running().store, &state, own, now) {
-            self.coordinate(sim, |coordinator| coordinator.replay_batch(open));
+            self.coordinate(sim, |coordinator| coordinator.serial_ops().replay_batch(open));
         }
     }
 }

@@ -374,17 +374,17 @@ impl Group {
         lane.coordinate_traced(self.trace, |coordinator| {
             for (mut write, writer) in self.writes {
                 writer.share_timestamp(coordinator, &mut write);
-                coordinator.write(write, host::Writer::Cql(writer));
+                coordinator.writes().write(write, host::Writer::Cql(writer));
             }
             for operation in self.serial {
                 operation.start(coordinator);
             }
-            coordinator.read(self.reads);
+            coordinator.reads().read(self.reads);
             for (read, filter, reader) in self.searches {
-                coordinator.search(read, filter, reader);
+                coordinator.searches().search(read, filter, reader);
             }
             for (read, source, reader) in self.views {
-                coordinator.read_view(read, source, reader);
+                coordinator.searches().read_view(read, source, reader);
             }
         });
     }

@@ -107,8 +107,8 @@ impl Operation {
 
     pub(super) fn start(self, coordinator: &mut Coordinator<'_, LaneHost<'_>>) {
         match self {
-            Operation::Serial(request, finish) => coordinator.serial(request, finish),
-            Operation::LoggedBatch(parts, finish) => coordinator.logged_batch(parts, finish),
+            Operation::Serial(request, finish) => coordinator.serial_ops().serial(request, finish),
+            Operation::LoggedBatch(parts, finish) => coordinator.serial_ops().logged_batch(parts, finish),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Writer {
             Writer::Paced(paced) => paced.0.share_timestamp(coordinator, write),
             Writer::Part(progress) => {
                 if let Some(progress) = &mut *progress.lock() {
-                    coordinator.share_timestamp(write, &mut progress.stamp);
+                    coordinator.node.share_timestamp(write, &mut progress.stamp);
                 }
             }
         }

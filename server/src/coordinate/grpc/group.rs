@@ -74,19 +74,19 @@ impl Group {
             for (request, writer) in writes {
                 match stored_keys::are_needed(&request) {
                     true => write_after_read(lane, trace.clone(), request, writer),
-                    false => coordinator.write(request, host::Writer::Grpc(writer)),
+                    false => coordinator.writes().write(request, host::Writer::Grpc(writer)),
                 }
             }
             for (request, caller) in serials {
-                coordinator.serial(request, caller);
+                coordinator.serial_ops().serial(request, caller);
             }
             for (parts, caller) in logged_batches {
                 match parts.iter().any(stored_keys::are_needed) {
                     true => log_after_reads(lane, trace.clone(), parts, caller),
-                    false => coordinator.logged_batch(parts, caller),
+                    false => coordinator.serial_ops().logged_batch(parts, caller),
                 }
             }
-            coordinator.read(reads.into_iter().map(|(request, reader)| (request, host::Reader::Grpc(reader))));
+            coordinator.reads().read(reads.into_iter().map(|(request, reader)| (request, host::Reader::Grpc(reader))));
         });
     }
 }
@@ -94,7 +94,7 @@ impl Group {
 #[cold]
 fn write_after_read(lane: &Lane, trace: Option<Trace>, request: WriteRequest, writer: Request) {
     stored_keys::redirect(lane, trace.clone(), vec![request], |lane, redirected| match redirected {
-        Ok(mut one) => lane.coordinate_traced(trace, |it| it.write(one.remove(0), host::Writer::Grpc(writer))),
+        Ok(mut one) => lane.coordinate_traced(trace, |it| it.writes().write(one.remove(0), host::Writer::Grpc(writer))),
         Err(failure) => writer.finish_write(Err(failure)),
     });
 }
@@ -102,7 +102,7 @@ fn write_after_read(lane: &Lane, trace: Option<Trace>, request: WriteRequest, wr
 #[cold]
 fn log_after_reads(lane: &Lane, trace: Option<Trace>, parts: Vec<WriteRequest>, caller: SerialCallback) {
     stored_keys::redirect(lane, trace.clone(), parts, |lane, redirected| match redirected {
-        Ok(parts) => lane.coordinate_traced(trace, |coordinator| coordinator.logged_batch(parts, caller)),
+        Ok(parts) => lane.coordinate_traced(trace, |coordinator| coordinator.serial_ops().logged_batch(parts, caller)),
         Err(failure) => caller(lane, Err(failure)),
     });
 }

@@ -51,7 +51,7 @@ async fn redirect_one(lane: &Arc<Lane>, trace: &Option<Trace>, write: &mut Write
         let (sender, receiver) = oneshot::channel();
         let allowance = Allowance { budget: lane.shared.admission.memory().serial.clone(), held: None };
         let reader = host::Reader::Grpc(Reader(Receiver::Task(sender, allowance)));
-        lane.coordinate_traced(trace.clone(), |coordinator| coordinator.read([(read.clone(), reader)]));
+        lane.coordinate_traced(trace.clone(), |coordinator| coordinator.reads().read([(read.clone(), reader)]));
         let stopped = |_| Failure::not_applied(Cause::Unavailable("the node is stopping".to_owned()));
         let page = receiver.await.map_err(stopped)??;
 

@@ -1,4 +1,4 @@
-//! A replica's part in the audit of a repair job, from level 6: it marks its tables, lists its changed rows, and
+//! A replica's part in the audit of a repair job: it marks its tables, lists its changed rows, and
 //! records the proofs. `store::changed_rows` keeps the record, and `pages.rs` has the driver's side.
 
 use std::collections::BTreeMap;

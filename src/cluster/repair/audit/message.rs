@@ -1,4 +1,4 @@
-//! The requests and replies of an audit. They need cluster level 2.
+//! The requests and replies of an audit.
 //!
 //! A request is a list of questions, and an answer has one *part* for each. A replica may leave out the last parts when
 //! it reaches a limit of time or size, but never the first; the driver asks again.
@@ -52,11 +52,11 @@ pub(super) enum Request {
     Describe(Vec<(Unit, PartitionKey)>),
     /// Closes the session, unless it belongs to a job. One part: the [`Problems`].
     End,
-    /// The [`Evidence`](super::ties::Evidence) for each item. Level 4.
+    /// The [`Evidence`](super::ties::Evidence) for each item.
     Evidence(Vec<Item>),
     /// An incremental audit of level 5, with the lowest write timestamp to compare in each table. It is refused.
     BeginAbove((Plan, BTreeMap<TableId, i64>)),
-    /// Opens the session of a repair job, and continues as [`Request::Scan`]. Level 6, like the following ones.
+    /// Opens the session of a repair job, and continues as [`Request::Scan`].
     BeginJob((Plan, JobTerms)),
     /// The start of a page, and the changes in it that the driver knows. One part: the replica's other changes.
     Changes((Key, Selection)),

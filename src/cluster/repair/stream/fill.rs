@@ -1,4 +1,4 @@
-//! Fills in the mutations of an intact vnode that no commit log has, from one replica. Cluster level 3.
+//! Fills in the mutations of an intact vnode that no commit log has, from one replica.
 //!
 //! ```text
 //!   survey    the source's mutation IDs, and for each table with new data a floor of its timestamps

@@ -47,14 +47,14 @@ pub(super) enum Question {
     Piece { session: SessionId, file: u32, piece: u32 },
     /// Answered with no bytes.
     Close { session: SessionId },
-    /// Begins a fill. Answered with a [`Survey`]. This and the following questions need cluster level 3.
+    /// Begins a fill. Answered with a [`Survey`].
     Survey { vnode: Vnode, placement: u64, watermark: Stamp },
     /// Answered with a [`Measure`].
     Measure { chunk: Chunk, watermark: Stamp },
     /// Answered with [`Missing`].
     Compare { chunk: Chunk, summary: Summary },
     /// Hashes tables of one vnode in turn, from a position in the first up to one in the last, until `limit_bytes` are
-    /// read. Answered with [`Sums`]. Needs cluster level 5.
+    /// read. Answered with [`Sums`].
     Sum { tables: Vec<(Scope, Filter)>, from: Option<Position>, to: Option<Position>, limit_bytes: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Streaming: fills the vnodes that await a rebuild with SSTable blocks from another replica. Cluster level 2.
+//! Streaming: fills the vnodes that await a rebuild with SSTable blocks from another replica.
 //!
 //! ```text
 //!   status     every source: its mutation IDs and watermarks, under the current placement version     receiver.rs
@@ -19,7 +19,7 @@
 //! [`Receiver`] is the receiving side and [`answer`] the sending side. Both block on the disk. No progress is saved
 //! within a batch: after an error, the next attempt starts with the vnodes that are left.
 //!
-//! From cluster level 3 on, the fill of an intact vnode uses the same calls and checks (`fill.rs`).
+//! The fill of an intact vnode uses the same calls and checks (`fill.rs`).
 //!
 //! **Invariants:**
 //!

@@ -1,4 +1,4 @@
-//! Finds the stretches of a vnode in which the sources of a rebuild differ, without a round trip for each. Level 5.
+//! Finds the stretches of a vnode in which the sources of a rebuild differ, without a round trip for each.
 //!
 //! ```text
 //!   the nearest source    hashes a stretch, and returns its end ─► the next stretch ─► ...

@@ -45,7 +45,7 @@ pub(super) struct Entry {
     pub(super) stamp: Stamp,
 }
 
-/// A logged batch that may be incomplete. Pass it to [`crate::requests::Coordinator::replay_batch`].
+/// A logged batch that may be incomplete. Pass it to [`crate::requests::SerialOps::replay_batch`].
 #[derive(Debug, Clone)]
 pub struct OpenBatch {
     pub(super) entry: Entry,

@@ -32,7 +32,7 @@ use super::host::{Callers, Host, SerialMetric};
 use super::in_flight::Op;
 use super::operation::{TableView, WriteBody, WriteRequest, WriteResult};
 use super::recipient::Caller;
-use super::roles::Batches;
+use super::roles::SerialOps;
 use super::serial::SerialResult;
 use super::write::dropped_columns::without_dropped_columns;
 use super::write::during_undo::{check_timestamps, timestamps_of};
@@ -90,9 +90,9 @@ impl<C: Callers> Batch<C> {
     }
 }
 
-impl<H: Host> Batches<'_, '_, H> {
-    /// Starts a logged batch.
-    pub(super) fn logged_batch(&mut self, mut parts: Vec<WriteRequest>, caller: <H::Callers as Callers>::Serial) {
+impl<H: Host> SerialOps<'_, '_, H> {
+    /// Starts a logged batch. All parts must have the same level and deadline. The level is raised to a quorum.
+    pub fn logged_batch(&mut self, mut parts: Vec<WriteRequest>, caller: <H::Callers as Callers>::Serial) {
         match parts.iter_mut().try_fold(None, |until, part| Ok(until.max(self.node.follow_client_clock(part)?))) {
             Ok(None) => {}
             Ok(Some(until)) => return self.node.wait_until(self.ops, Waiting::Batch(parts, caller), until),
@@ -109,8 +109,9 @@ impl<H: Host> Batches<'_, '_, H> {
         }
     }
 
-    /// Completes a batch that [`open_batches`] has found.
-    pub(super) fn replay_batch(&mut self, OpenBatch { mut entry, mutations }: OpenBatch) {
+    /// Completes a batch that [`open_batches`](super::open_batches) has found. Its entry may be on this replica only,
+    /// so it is written again first. The entry's new timestamp also makes the other replicas postpone their replays.
+    pub fn replay_batch(&mut self, OpenBatch { mut entry, mutations }: OpenBatch) {
         let Some(batches) = TableView::of(self.node.state, entry.table) else { return };
         let deadline = self.node.host.now().plus_us(REPLAY_TIMEOUT_US);
         let logged_at = entry.logged_at(&batches.table).unwrap_or(entry.stamp);
@@ -133,7 +134,7 @@ impl<H: Host> Batches<'_, '_, H> {
         (batch.pending, batch.is_logged, batch.failure) = (1 + writes.len(), false, None);
         let id = self.ops.insert(Op::Batch(Box::new(batch)));
         for write in std::iter::once(entry).chain(writes) {
-            self.parts().write_part(write, Caller::Op(id));
+            self.write_part(write, Caller::Op(id));
         }
     }
 
@@ -144,7 +145,7 @@ impl<H: Host> Batches<'_, '_, H> {
 
         let id = self.ops.insert(Op::Batch(batch));
         for part in parts {
-            self.parts().write_part(part, Caller::Op(id));
+            self.write_part(part, Caller::Op(id));
         }
     }
 
@@ -194,7 +195,7 @@ impl<H: Host> Batches<'_, '_, H> {
             let deadline = self.node.host.now().plus_us(REPLAY_TIMEOUT_US);
             let level = self.node.durable_level(&table, entry.key.token());
             if let Ok(deletion) = Part::check(entry.deletion(now.max(last_step)), level, last_step, deadline) {
-                self.parts().write_part(deletion, Caller::Nobody);
+                self.write_part(deletion, Caller::Nobody);
             }
         }
 

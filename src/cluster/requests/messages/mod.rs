@@ -22,7 +22,7 @@ use crate::coordinator::{Digest, FailureReason, Unseen};
 pub enum ToPeer<'a> {
     /// Log this record.
     Write(&'a Bytes),
-    /// Log this record, send it to other replicas, and return all answers. Needs cluster level 2.
+    /// Log this record, send it to other replicas, and return all answers.
     Relay {
         /// The record.
         record: &'a Bytes,
@@ -39,7 +39,7 @@ pub enum ToPeer<'a> {
     Sync,
     /// Coordinate this write.
     Forward(&'a WriteRequest),
-    /// An encoded message of a conditional write, a logged batch or a search. Needs cluster level 2.
+    /// An encoded message of a conditional write, a logged batch or a search.
     Serial(&'a Bytes),
 }
 

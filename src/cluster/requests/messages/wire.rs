@@ -32,16 +32,16 @@ pub(in crate::requests) enum Body {
     Lead { origin: NodeId, serial: SerialLevel, read: SentRead, program: Option<Bytes> },
     /// Coordinate this encoded mutation.
     Write { mutation: Bytes, level: Consistency, observed: Stamp },
-    /// Like `Write`, but tag the record as a part of a logged batch. Needs cluster level 3.
+    /// Like `Write`, but tag the record as a part of a logged batch.
     BatchPart { mutation: Bytes, level: Consistency, observed: Stamp },
     /// Like `BatchPart`, for the replay of a batch from `logged_at`. The part is not written if later tombstones may
-    /// have been purged. Needs cluster level 4.
+    /// have been purged.
     ReplayedPart { mutation: Bytes, level: Consistency, observed: Stamp, logged_at: Stamp },
     /// Like `BatchPart`, for a part with changes at this default timestamp. Needs cluster level 7.
     TimedPart { mutation: Bytes, level: Consistency, observed: Stamp, timestamp: Timestamp },
-    /// Coordinate this write of a revert. Needs cluster level 5.
+    /// Coordinate this write of a revert.
     Compensation { mutation: Bytes, level: Consistency, compensation: Compensation },
-    /// Search this replica, and return the matches as a page. Needs cluster level 3.
+    /// Search this replica, and return the matches as a page.
     Search { command: Box<SearchCommand> },
 }
 

@@ -14,8 +14,9 @@ use crate::requests::roles::Reads;
 use crate::requests::route::Route;
 
 impl<H: Host> Reads<'_, '_, H> {
-    /// Starts reads that fail unless `replica` takes part.
-    pub(in crate::requests) fn read_fragments(&mut self, reads: Vec<(ReadRequest, Reader<H>)>, replica: NodeId) {
+    /// Starts reads that fail unless `replica` takes part. Each has one target, within one vnode. Its result is passed
+    /// to [`Host::on_command_answered`], and then it ends with an empty page. The readers must not take plain rows.
+    pub fn read_fragments(&mut self, reads: Vec<(ReadRequest, Reader<H>)>, replica: NodeId) {
         let host = &self.node.host;
         let mut sessions = Vec::with_capacity(reads.len());
         for (request, reader) in reads {

@@ -81,7 +81,7 @@ pub(super) struct StepRead {
 
 impl<H: Host> Reads<'_, '_, H> {
     /// Starts reads that arrived together.
-    pub(super) fn read(&mut self, reads: impl IntoIterator<Item = (ReadRequest, Reader<H>)>) {
+    pub fn read(&mut self, reads: impl IntoIterator<Item = (ReadRequest, Reader<H>)>) {
         let node = &*self.node;
         let start = |(request, reader): (ReadRequest, Reader<H>)| {
             // A timestamp that is not credible is no reason to refuse a read.

@@ -199,7 +199,7 @@ impl<H: Host> Coordinator<'_, H> {
             Body::Search { command } => self.local_replica().serve_search(*command, peer, deadline),
             body => {
                 let is_outdated = epoch < self.node.state.epoch();
-                self.handoffs().run_handed_off(body, is_outdated, deadline, Caller::Peer(peer));
+                self.serial_ops().run_handed_off(body, is_outdated, deadline, Caller::Peer(peer));
             }
         }
     }

@@ -14,7 +14,7 @@ use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::in_flight::Op;
 use crate::requests::operation::ResultPage;
-use crate::requests::roles::Paxos;
+use crate::requests::roles::SerialOps;
 
 /// The promises must arrive within this many microseconds of the read's start. It is below the minimum of
 /// `replication.purge_after_s`, so a proposal that was purged before the promises was reconciled before the read.
@@ -29,7 +29,7 @@ pub(super) struct EarlyRead {
     pub(super) result: Option<Result<ResultPage, Failure>>,
 }
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Decides whether to read before the promises arrive. The last two arguments are from the leader's own replica.
     pub(super) fn plan_early_read(
         &self,

@@ -20,7 +20,7 @@ use crate::requests::in_flight::Op;
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage};
 use crate::requests::read::{Overwritten, StepRead};
 use crate::requests::recipient::Caller;
-use crate::requests::roles::Paxos;
+use crate::requests::roles::SerialOps;
 use crate::requests::write::client_clock::Lead;
 
 /// The HLC timestamp that a promise reports if the replica stores later data than its HLC. Needs cluster level 7.
@@ -36,7 +36,7 @@ impl<H: Host> Context<'_, H> {
     }
 }
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Reads what the only write of a proposal overwrites.
     pub(super) fn read_overwritten(&mut self, mut proposer: Running<H>, proposal: Proposal, outcomes: Vec<Outcome>) {
         let read = &proposer.request.read;

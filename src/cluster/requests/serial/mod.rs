@@ -43,7 +43,7 @@ use super::host::{Callers, Host};
 use super::messages::wire::Body;
 use super::operation::{ReadRequest, ReadTarget, ResultPage, WriteResult};
 use super::recipient::Caller;
-use super::roles::Paxos;
+use super::roles::SerialOps;
 use crate::coordinator::{Consistency, indices};
 
 pub(super) use acceptor::Proposed;
@@ -122,9 +122,9 @@ impl SerialRequest {
     }
 }
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Starts a conditional write or a serial read, or hands it to the partition's leader.
-    pub(super) fn serial(&mut self, request: SerialRequest, caller: <H::Callers as Callers>::Serial) {
+    pub fn serial(&mut self, request: SerialRequest, caller: <H::Callers as Callers>::Serial) {
         self.route_serial(request, self.node.host.id(), Caller::Host(caller));
     }
 
@@ -148,7 +148,7 @@ impl<H: Host> Paxos<'_, '_, H> {
         }
         let body = Body::lead(origin, key, &request);
         let deadline = request.read.deadline;
-        self.handoffs().hand_off((body, Subject::Serial(Box::new(request), origin)), leaders, deadline, caller);
+        self.hand_off((body, Subject::Serial(Box::new(request), origin)), leaders, deadline, caller);
     }
 
     /// Queues an operation that `origin` has received, and starts it if its partition is free.

@@ -12,7 +12,7 @@ use crate::requests::in_flight::Op;
 use crate::requests::messages::wire::{Answer, Body, Message};
 use crate::requests::messages::{Reply, ToPeer};
 use crate::requests::recipient::Caller;
-use crate::requests::roles::Paxos;
+use crate::requests::roles::SerialOps;
 use crate::requests::route::Route;
 use crate::requests::stamps::NoStamp;
 
@@ -54,7 +54,7 @@ impl Promises {
     }
 }
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Starts a new ballot under the current metadata.
     pub(super) fn prepare(&mut self, mut proposer: Running<H>) {
         let route = match self.current_serial_route(&mut proposer) {

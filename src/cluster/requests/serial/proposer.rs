@@ -16,7 +16,7 @@ use crate::requests::host::{Callers, Host, SerialMetric};
 use crate::requests::in_flight::{NEVER, Op};
 use crate::requests::operation::TableView;
 use crate::requests::recipient::Caller;
-use crate::requests::roles::Paxos;
+use crate::requests::roles::SerialOps;
 
 /// The longest first backoff, in microseconds. It doubles with each failed ballot.
 const BACKOFF_US: u64 = 10_000;
@@ -141,7 +141,7 @@ impl<C: Callers> Proposer<C> {
 
 pub(super) type Running<H> = Box<Proposer<<H as Host>::Callers>>;
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Starts the next round of a partition with the operations that have waited for it.
     pub(in crate::requests) fn take_turn(&mut self, Turn { partition, last_round_us }: Turn) {
         let now = self.node.host.now();

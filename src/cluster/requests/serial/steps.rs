@@ -16,7 +16,7 @@ use crate::requests::in_flight::Op;
 use crate::requests::operation::{ReadRequest, ResultPage, TableView, WriteResult};
 use crate::requests::read::StepRead;
 use crate::requests::recipient::{Caller, Recipient};
-use crate::requests::roles::Paxos;
+use crate::requests::roles::SerialOps;
 use crate::requests::route::Route;
 use crate::requests::routing::is_local;
 use crate::requests::write::Write;
@@ -26,7 +26,7 @@ use crate::requests::write::dropped_columns::without_dropped_columns;
 /// The undo waits longer before it looks for open writes.
 const UNANNOUNCED_AGE_US_MAX: i64 = 1_500_000;
 
-impl<H: Host> Paxos<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// The route by the current metadata. Fails unless this node may lead and enough replicas are alive for every phase.
     pub(super) fn current_serial_route(&self, proposer: &mut Running<H>) -> Result<Route, Failure> {
         let table = &mut proposer.request.read.table;

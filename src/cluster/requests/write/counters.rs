@@ -44,7 +44,7 @@ use crate::requests::in_flight::Op;
 use crate::requests::messages::Reply;
 use crate::requests::operation::{TableView, WriteBody, WriteRequest, WriteResult};
 use crate::requests::recipient::Recipient;
-use crate::requests::roles::Counters;
+use crate::requests::roles::Writes;
 use crate::requests::route::Route;
 use crate::requests::stamps::NoStamp;
 use crate::requests::trace::Trace;
@@ -135,7 +135,7 @@ impl<C: Callers> CounterWrite<C> {
     }
 }
 
-impl<H: Host> Counters<'_, '_, H> {
+impl<H: Host> Writes<'_, '_, H> {
     /// Starts an increment that this node may coordinate.
     pub(in crate::requests) fn increment(&mut self, request: WriteRequest, writer: Writer<H>, route: &Route) {
         // Refuse a level that cannot be met before anything waits for it (B110).
@@ -212,10 +212,10 @@ impl<H: Host> Counters<'_, '_, H> {
         let CounterWrite { mut request, writer, .. } = *counter;
         if let Some(writer) = writer {
             if request.follow_truncation(self.node.state) {
-                return self.writes().write(request, writer);
+                return self.write(request, writer);
             }
             let route = request.table.route(request.key.token());
-            self.writes().forward(request, writer, &route);
+            self.forward(request, writer, &route);
         }
     }
 

@@ -79,7 +79,7 @@ impl<H: Host> Context<'_, H> {
     }
 
     /// Gives a write without a default timestamp the `common` one of its statement. The first such write issues it.
-    pub(in crate::requests) fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
+    pub fn share_timestamp(&self, request: &mut WriteRequest, common: &mut Option<Stamp>) {
         if request.default_timestamp.is_none() && request.is_idempotent() {
             // A large statement starts its writes gradually, and must not become too late for its table.
             let age_us_max = i64::from(request.table.table.options.lateness_s.max(1)) * 1_000_000 / 2;

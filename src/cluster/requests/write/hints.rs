@@ -25,7 +25,7 @@ use crate::requests::host::Host;
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
 use crate::requests::replica::admission::DroppedTable;
-use crate::requests::roles::HintSender;
+use crate::requests::roles::Replicator;
 use crate::requests::route::Route;
 
 /// How long a replica may take to log a hint, in microseconds.
@@ -91,9 +91,9 @@ impl<H: Host> Context<'_, H> {
     }
 }
 
-impl<H: Host> HintSender<'_, '_, H> {
+impl<H: Host> Replicator<'_, '_, H> {
     /// Sends a hint. Its outcome is either returned as the error or passed to [`Host::finish_hint`].
-    pub(in crate::requests) fn send_hint(&mut self, RoutedHint(hint): RoutedHint) -> Result<(), Outcome> {
+    pub fn send_hint(&mut self, RoutedHint(hint): RoutedHint) -> Result<(), Outcome> {
         let id = self.ops.reserve();
         let version = hint.version;
         let sent = match hint.node == self.node.host.id() {

@@ -58,7 +58,7 @@ use crate::coordinator::{Consistency, WriteOp};
 impl<H: Host> Writes<'_, '_, H> {
     /// Starts a write, or forwards it to a replica if this node may not coordinate it.
     #[inline]
-    pub(super) fn write(&mut self, request: WriteRequest, writer: Writer<H>) {
+    pub fn write(&mut self, request: WriteRequest, writer: Writer<H>) {
         match request.table.table.has_counters() {
             true => self.write_counters(request, writer),
             false => self.coordinate(request, writer),
@@ -83,7 +83,7 @@ impl<H: Host> Writes<'_, '_, H> {
         }
         let has_default_timestamp = request.body.has_default_timestamp() && !request.table.table.has_counters();
         let WriteBody::Changes(changes) = &mut request.body else {
-            return self.counters().increment(request, writer, &route);
+            return self.increment(request, writer, &route);
         };
 
         // Stamp. The guard is held until the record is queued for the replicas.

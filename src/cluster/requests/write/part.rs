@@ -20,7 +20,7 @@ use crate::requests::host::{Callers, Host};
 use crate::requests::messages::wire::Body;
 use crate::requests::operation::{TableView, WriteResult};
 use crate::requests::recipient::{Caller, Recipient};
-use crate::requests::roles::Parts;
+use crate::requests::roles::SerialOps;
 use crate::requests::serial::SerialResult;
 use crate::requests::stamps::NoStamp;
 
@@ -86,7 +86,7 @@ impl Part {
     }
 
     /// Marks this write as part of the replay of a batch from `logged_at`. Its age then counts from its replica's purge
-    /// watermark instead of the clock. Needs cluster level 4.
+    /// watermark instead of the clock.
     pub(in crate::requests) fn replayed(self, logged_at: Stamp) -> Part {
         Part { logged_at: Some(logged_at), ..self }
     }
@@ -96,7 +96,7 @@ impl Part {
         Part { clock_reading, ..self }
     }
 
-    /// Marks this write as a write of a revert, if `compensation` is set. Needs cluster level 5.
+    /// Marks this write as a write of a revert, if `compensation` is set.
     pub(in crate::requests) fn compensating(self, compensation: Option<Compensation>) -> Part {
         Part { compensation, ..self }
     }
@@ -147,9 +147,9 @@ impl SalvageObstacle {
     }
 }
 
-impl<H: Host> Parts<'_, '_, H> {
+impl<H: Host> SerialOps<'_, '_, H> {
     /// Starts the write of an encoded mutation, under an HLC timestamp after `observed`.
-    pub(in crate::requests) fn write_encoded(
+    pub fn write_encoded(
         &mut self,
         mutation: Bytes,
         level: Consistency,
@@ -161,7 +161,7 @@ impl<H: Host> Parts<'_, '_, H> {
     }
 
     /// Like `write_encoded`, for a write of a revert.
-    pub(in crate::requests) fn write_compensation(
+    pub fn write_compensation(
         &mut self,
         mutation: Bytes,
         level: Consistency,
@@ -173,8 +173,8 @@ impl<H: Host> Parts<'_, '_, H> {
         self.write_checked(part.map(|part| part.compensating(Some(compensation))), caller);
     }
 
-    /// The same for a write that a lost region had logged at `logged_at`. Needs cluster level 4.
-    pub(in crate::requests) fn write_salvaged(
+    /// Writes a mutation that a lost region had logged at `logged_at`.
+    pub fn write_salvaged(
         &mut self,
         mutation: Bytes,
         level: Consistency,
@@ -221,7 +221,7 @@ impl<H: Host> Parts<'_, '_, H> {
             (None, None, None) if is_tagged => Body::BatchPart { mutation, level, observed },
             (None, None, None) => Body::Write { mutation, level, observed },
         };
-        self.handoffs().hand_off((body, Subject::Part(table.table.id)), candidates, deadline, caller);
+        self.hand_off((body, Subject::Part(table.table.id)), candidates, deadline, caller);
     }
 
     /// Starts the write on this node, or refuses it. If the vnode has moved away, its new replicas get the write: they

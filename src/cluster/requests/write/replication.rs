@@ -108,7 +108,7 @@ impl<H: Host> Replicator<'_, '_, H> {
     }
 
     /// Ends all writes because the node is stopping.
-    pub(in crate::requests) fn end_all_writes(&mut self) {
+    pub fn end_all_writes(&mut self) {
         for id in self.ops.writes() {
             if let Some(Op::Write(write)) = self.ops.take(id) {
                 self.end_write(write);

@@ -158,14 +158,14 @@ impl Node {
     }
 
     pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>) -> Result<ResultPage> {
-        self.coordinator().read_view(request, source, ());
+        self.coordinator().searches().read_view(request, source, ());
         self.settle();
         self.output.read.take().unwrap().map_err(error)
     }
 
     pub fn write(&mut self, request: WriteRequest) -> Result<()> {
         self.now_us += 1;
-        self.coordinator().write(request, ());
+        self.coordinator().writes().write(request, ());
         if let Some((table, stamp)) = self.output.backdated.take()
             && let Some(entry) = self.state.suspensions().suspension_needed(table, stamp, DAY_US)
         {
@@ -199,8 +199,8 @@ impl Node {
         }
         self.reads.push(request.clone());
         match filter {
-            Some(filter) => self.coordinator().search(request, filter, ()),
-            None => self.coordinator().read([(request, ())]),
+            Some(filter) => self.coordinator().searches().search(request, filter, ()),
+            None => self.coordinator().reads().read([(request, ())]),
         }
         self.settle();
         let page = self.output.read.take().unwrap().map_err(error)?;
@@ -211,7 +211,7 @@ impl Node {
 
     pub fn serial(&mut self, request: SerialRequest) -> Result<SerialResult> {
         self.now_us += 10;
-        self.coordinator().serial(request, ());
+        self.coordinator().serial_ops().serial(request, ());
         self.settle();
         self.output.serial.take().unwrap().map_err(error)
     }

@@ -1,5 +1,4 @@
-//! The command that a search sends to one replica, and the answer. `docs/formats.md` describes their encoding. They
-//! need cluster level 3.
+//! The command that a search sends to one replica, and the answer. `docs/formats.md` describes their encoding.
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ pub(in crate::requests) struct SearchCommand {
     pub(super) limit_rows: u32,
     pub(super) limit_bytes: u32,
     pub(super) method: Method,
-    /// Only for [`Method::Filter`]. Level 5.
+    /// Only for [`Method::Filter`].
     pub(super) narrowing: Narrowing,
 }
 
@@ -62,13 +61,10 @@ pub(super) enum Method {
     /// [`ViewTerms`], unless the view is not built.
     View { hash: u64, range: ViewRange },
     /// The replica nominates the keys whose vectors score highest by the first predicate: see [`Found::shortlist`].
-    /// Needs cluster level 4.
     Nearest,
-    /// Like [`Method::View`], but without the terms that the replica's merged rows do not have any more. Needs cluster
-    /// level 4.
+    /// Like [`Method::View`], but without the terms that the replica's merged rows do not have any more.
     LiveView { hash: u64, range: ViewRange },
-    /// The replica reads these rows: see [`Found::fetched`]. The other fields are those of [`Method::Filter`]. Needs
-    /// cluster level 4.
+    /// The replica reads these rows: see [`Found::fetched`]. The other fields are those of [`Method::Filter`].
     Fetch {
         keys: Vec<(PartitionKey, Vec<Slice>)>,
         columns: Option<Vec<u32>>,

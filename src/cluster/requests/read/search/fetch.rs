@@ -1,4 +1,4 @@
-//! Reads the candidates of many partitions with one command per copyset. Level 4.
+//! Reads the candidates of many partitions with one command per copyset.
 //!
 //! **Invariant:** a partition's rows count only if its digest is equal on as many replicas as the level needs, and on
 //! its nominators. Every other partition gets a read of its own, which merges, repairs and explains its failure.

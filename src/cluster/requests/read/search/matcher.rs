@@ -22,7 +22,7 @@ pub struct Filter {
     pub is_indexed: bool,
     /// The static and regular columns that must be returned; `None` for all.
     pub columns: Option<Vec<ColumnId>>,
-    /// The rows and elements that replicas may leave out. It must be the default below cluster level 5.
+    /// The rows and elements that replicas may leave out.
     pub narrowing: Narrowing,
 }
 

@@ -1,4 +1,4 @@
-//! Searches: reads with a filter, in which the replicas look for the matching rows. They need cluster level 3.
+//! Searches: reads with a filter, in which the replicas look for the matching rows.
 //!
 //! ```text
 //!               ┌─ with an index: replicas nominate keys ─► ordinary reads of the candidates ─┐
@@ -147,8 +147,9 @@ fn start_of(request: &ReadRequest) -> Option<Position> {
 }
 
 impl<H: Host> Searches<'_, '_, H> {
-    /// Starts a read that may leave out the rows and columns which `filter` does not ask for.
-    pub(in crate::requests) fn search(&mut self, request: ReadRequest, filter: Arc<Filter>, reader: Reader<H>) {
+    /// Starts a read that may leave out the rows and columns which `filter` does not ask for. It may also return them,
+    /// so the caller filters the page again.
+    pub fn search(&mut self, request: ReadRequest, filter: Arc<Filter>, reader: Reader<H>) {
         let wall_us = self.node.host.majority_wall_us();
         // A timestamp that is not credible is no reason to refuse a read.
         let _ = self.node.observe(request.observed);

@@ -1,4 +1,4 @@
-//! Lets replicas leave out the rows and the collection elements that a result does not need. Level 5.
+//! Lets replicas leave out the rows and the collection elements that a result does not need.
 //!
 //! **Invariant:** digests cover all data that decides the result. So a narrowed row keeps its deletions and one live
 //! cell, and a row that is not visible is not narrowed. If the narrowed rows of the replicas are equal, then merging

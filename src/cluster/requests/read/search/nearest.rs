@@ -1,4 +1,4 @@
-//! A vector search in which replicas nominate their nearest keys. Level 4.
+//! A vector search in which replicas nominate their nearest keys.
 //!
 //! ```text
 //! count the matches of an indexed condition ─► merge the replicas' shortlists ─► read their rows, best first ─► page

@@ -1,4 +1,4 @@
-//! Reads of materialized views. Level 3.
+//! Reads of materialized views.
 //!
 //! ```text
 //!   one stream per copyset ─► replicas nominate terms ─► candidates in the view's order ─► reads of the table ─► page
@@ -122,8 +122,9 @@ impl<C: Callers> ViewRead<C> {
 }
 
 impl<H: Host> Searches<'_, '_, H> {
-    /// Starts a read of a materialized view.
-    pub(in crate::requests) fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>, reader: Reader<H>) {
+    /// Starts a read of a materialized view. The request has the view's table, but its targets and paging state, like
+    /// the rows of the page, have the view's keys. The caller applies `limit` and `per_partition_limit` itself.
+    pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>, reader: Reader<H>) {
         // A timestamp that is not credible is no reason to refuse a read.
         let _ = self.node.observe(request.observed);
         let wall_us = self.node.host.majority_wall_us();
