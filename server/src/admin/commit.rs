@@ -28,18 +28,10 @@ pub(super) async fn latest_state(cluster: &Cluster) -> Result<Arc<ClusterState>,
     latest.map_err(|error| schema::admin::refused(error, &cluster.log.state()))
 }
 
-/// Returns whether `entry` changed anything, and the nodes that have not confirmed it. `feature` names the entry if
-/// the cluster's level is too low.
-pub(super) async fn commit_everywhere(
-    cluster: &Cluster,
-    entry: Entry,
-    feature: &str,
-) -> Result<(bool, Vec<u32>), v1::Error> {
-    let state = cluster.log.state();
-    state.require_level(entry.level(), feature).map_err(|refusal| schema::admin::refused(refusal.into(), &state))?;
-
+/// Returns whether `entry` changed anything, and the nodes that have not confirmed it.
+pub(super) async fn commit_everywhere(cluster: &Cluster, entry: Entry) -> Result<(bool, Vec<u32>), v1::Error> {
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await;
-    let proposed = proposed.map_err(|error| schema::admin::refused(error, &state))?;
+    let proposed = proposed.map_err(|error| schema::admin::refused(error, &cluster.log.state()))?;
     applied_everywhere(cluster, proposed.epoch, APPLY_TIMEOUT).await;
 
     let state = cluster.log.state();

@@ -298,7 +298,7 @@ fn log_every_text(config: &BackupConfig) -> String {
 
 fn upload_text(upload: Upload) -> String {
     format!(
-        "# The SSTables to upload. \"one-zone\": those of backups, from one zone per region (from level 3 on).\n\
+        "# The SSTables to upload. \"one-zone\": those of backups, from one zone per region.\n\
          # \"all\": each new one, from every replica. \"auto\" (default): \"all\" only if founded below level 3.\n\
          upload = {}\n",
         quoted(upload.name())

@@ -139,11 +139,11 @@ impl ClusterState {
     }
 
     /// Refuses an entry that must not enter the log at this level, because an older build could not decode it or would
-    /// apply it differently. Below [`Level::RELEASED`] no node serves, and only the entries that let a start raise the
-    /// level are admitted.
+    /// apply it differently. Below [`Level::RELEASED`] no node serves, and only the entries that a start needs are
+    /// admitted.
     pub fn admit(&self, entry: &Entry) -> Result<(), Refusal> {
         let needed = match entry {
-            Entry::LevelRaised(_) | Entry::Voters(_) | Entry::NodeAddressed(_) => entry.level(),
+            Entry::LevelRaised(_) | Entry::Voters(_) | Entry::NodeAddressed(_) | Entry::NodeStarted(_) => entry.level(),
             _ => entry.level().max(Level::RELEASED),
         };
         self.require_level(needed, "this change")

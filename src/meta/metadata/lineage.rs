@@ -1,4 +1,4 @@
-//! Shows whether a later state has followed from this node's roles, options and settings. Level 6.
+//! Shows whether a later state has followed from this node's roles, options and settings.
 //!
 //! After a hidden rollback (decision 0149), two quorums can commit different entries at the same positions. IDs show
 //! that a state lacks a table, but nothing in a role shows whether it is a later version or one of another history. So

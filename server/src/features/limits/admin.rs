@@ -29,8 +29,7 @@ impl LimitsAdmin {
         change.check().map_err(|refusal| schema::admin::refused(refusal.into(), &self.cluster.log.state()))?;
         // After the check, which bounds the length of names.
         call.about(&change);
-        let (applied, nodes_behind) =
-            commit_everywhere(&self.cluster, Entry::Limits(change), "changing traffic limits").await?;
+        let (applied, nodes_behind) = commit_everywhere(&self.cluster, Entry::Limits(change)).await?;
         Ok(v1::LimitsChanged { applied, limits: Some(self.traffic_limits()), nodes_behind })
     }
 }

@@ -77,7 +77,7 @@ impl SettingsAdmin {
         call.about(describe(&changes));
 
         let warnings = changes.iter().filter_map(|(name, value)| risk(name, value.as_deref()?)).collect();
-        let committed = commit_everywhere(&self.cluster, Entry::Settings(changes), "changing settings").await;
+        let committed = commit_everywhere(&self.cluster, Entry::Settings(changes)).await;
         let (applied, nodes_behind) = committed.map_err(v1::Error::into_status)?;
         Ok(v1::SettingsChanged { applied, nodes_behind, warnings })
     }

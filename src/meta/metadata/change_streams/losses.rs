@@ -1,4 +1,4 @@
-//! Records what each loss of data means for the change streams of a keyspace. Level 5.
+//! Records what each loss of data means for the change streams of a keyspace.
 //!
 //! A row that a consumer has read is on a quorum of its region, so it outlasts the loss of one replica. The audit after
 //! such a loss therefore counts as [`REREAD`]. A loss that may have taken such rows also resets its vnode at once.

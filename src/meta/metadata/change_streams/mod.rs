@@ -1,4 +1,4 @@
-//! The change streams of tables with the option `changes_kept_s`. Level 4.
+//! The change streams of tables with the option `changes_kept_s`.
 //!
 //! ```text
 //!   a new table ID with the option ─────────────────────────────────────────────────► ready
@@ -192,9 +192,6 @@ impl ChangeStream {
 
     /// The vnodes of the stream of `table` whose counter is yet to rise by [`REREAD`].
     pub(crate) fn vnodes_in_doubt(&self, state: &ClusterState, table: TableId) -> BTreeSet<Vnode> {
-        if state.level < Level::FIVE {
-            return BTreeSet::new();
-        }
         if state.suspensions().suspended(table).is_some() {
             return state.ring.vnodes().collect();
         }

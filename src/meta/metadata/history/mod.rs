@@ -1,4 +1,4 @@
-//! The history of the operations that removed, replaced or lost data, and of their undos. Level 5.
+//! The history of the operations that removed, replaced or lost data, and of their undos.
 //!
 //! Undos and restores decide by this history. The event log describes the same operations for operators, but it is not
 //! replicated, and any other event can evict them from it.

@@ -1,4 +1,4 @@
-//! Instant restores, whose tables open before any node has loaded them. Level 3.
+//! Instant restores, whose tables open before any node has loaded them.
 //!
 //! ```text
 //!   RestoreBegun or RewindBegun ─► RestoreOpened: every node is pending ─► task restored, node by node

@@ -1,4 +1,4 @@
-//! Lets a load end while a region is down, or half of an even number of replicas. Level 5.
+//! Lets a load end while a region is down, or half of an even number of replicas.
 //!
 //! ```text
 //!  136 restore opened in an outage   restore 16

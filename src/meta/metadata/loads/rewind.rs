@@ -1,4 +1,4 @@
-//! Rewinds of live tables. Level 3.
+//! Rewinds of live tables.
 //!
 //! A rewind is a restore into *staged* tables: copies of the live definitions under new IDs, which no name resolves to.
 //! The entry that would open them instead gives each the name of its live table, and drops that as TRUNCATE does.

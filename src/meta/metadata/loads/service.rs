@@ -1,4 +1,4 @@
-//! The entry that restores roles and settings, usually together with the beginning of a restore of tables. Level 3.
+//! The entry that restores roles and settings, usually together with the beginning of a restore of tables.
 //!
 //! ```text
 //!  112 service restored   count varint | entry bytes ...

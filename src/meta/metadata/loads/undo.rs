@@ -1,4 +1,4 @@
-//! Undoes a TRUNCATE or DROP by merging a removed table's final contents into the live table of its name. Level 3.
+//! Undoes a TRUNCATE or DROP by merging a removed table's final contents into the live table of its name.
 //!
 //! ```text
 //!   UndoBegun ─► purging is suspended, and every node is pending ─► task restored, node by node

@@ -1,4 +1,4 @@
-//! Announces an undo before it compares the live rows with the old ones. Level 4.
+//! Announces an undo before it compares the live rows with the old ones.
 //!
 //! The comparison cannot find what happens after it. From the announcement on, tombstones are therefore kept, a write
 //! that old data could override is refused (`requests/write/during_undo.rs`), and so is a conditional write that would

@@ -1,4 +1,4 @@
-//! The addresses of nodes that have moved since bootstrap (level 2).
+//! The addresses of nodes that have moved since bootstrap.
 //!
 //! ```text
 //!  entry 17    node varint | version varint | peer address text | client address text

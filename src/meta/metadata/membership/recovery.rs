@@ -1,4 +1,4 @@
-//! Forced recovery: a new generation of the metadata log, after a majority of its voters was lost (level 2).
+//! Forced recovery: a new generation of the metadata log, after a majority of its voters was lost.
 //!
 //! ```text
 //!  survivor file   "TRFLSRV1" | frame: node varint | cluster state          one from each stopped survivor

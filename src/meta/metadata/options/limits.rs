@@ -1,4 +1,4 @@
-//! Traffic limits: the adaptive limit, and quotas per role, client address and table. Level 2.
+//! Traffic limits: the adaptive limit, and quotas per role, client address and table.
 //!
 //! ```text
 //!  entry       53 set quota: subject | quota     54 remove quota: subject     55 set adaptive: adaptive?

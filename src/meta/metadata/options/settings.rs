@@ -1,4 +1,4 @@
-//! Cluster settings: values that override a node setting on every node. Level 3.
+//! Cluster settings: values that override a node setting on every node.
 //!
 //! ```text
 //!  146 settings   count varint | (name text | is set u8 | [value text]) ...     strictly ascending by name

@@ -1,4 +1,4 @@
-//! Changes of a table's *purge rule*: its `lateness` and `purge_by`. Level 3. `docs/replication.md` explains why they
+//! Changes of a table's *purge rule*: its `lateness` and `purge_by`. `docs/replication.md` explains why they
 //! are safe.
 //!
 //! ```text

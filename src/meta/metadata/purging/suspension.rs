@@ -208,10 +208,9 @@ impl ClusterState {
         self.suspensions.is_suspended_at(table, stamp) && !self.precedes_purge_rule(table, stamp)
     }
 
-    /// The amount that a read adds to its request version: from level 4 on, the table's dropped columns count like
-    /// suspensions.
+    /// The amount that a read adds to its request version: the table's dropped columns count like suspensions.
     pub(crate) fn read_version_offset(&self, table: TableId) -> u64 {
-        let Some(known) = self.schema.tables.get(&table).filter(|_| self.level >= Level::FOUR) else { return 0 };
+        let Some(known) = self.schema.tables.get(&table) else { return 0 };
         u64::from(known.next_column).saturating_sub(known.table.columns.len() as u64 + 1) << PLACEMENT_BITS
     }
 

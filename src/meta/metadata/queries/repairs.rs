@@ -54,6 +54,6 @@ impl ClusterState {
 
     /// The entry that records the existence of new tables and arms the schedule, if either is needed.
     pub fn repair_observation(&self, now: Stamp) -> Option<Entry> {
-        self.repairs.observation(self.level, &self.schema, now)
+        self.repairs.observation(&self.schema, now)
     }
 }

@@ -1,5 +1,5 @@
 //! The cells in which audits have found replicas in [conflict](trefoil_model::tie). While a cell is listed, it raises an
-//! alarm, and no repair copies its value from one replica to another. Level 4.
+//! alarm, and no repair copies its value from one replica to another.
 
 use std::sync::Arc;
 

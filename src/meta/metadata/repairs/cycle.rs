@@ -1,4 +1,4 @@
-//! The cycle of nightly audits, from level 3: their window, and when each vnode was last tried and proven.
+//! The cycle of nightly audits: their window, and when each vnode was last tried and proven.
 //!
 //! Nights are numbered from 1, and 0 means never. A vnode's *turn* is a night that tries to audit it, in all tables
 //! together. The tables without a failure therefore share one list of proofs, which equals the list of turns.

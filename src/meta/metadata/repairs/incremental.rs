@@ -1,4 +1,4 @@
-//! Incremental audits, from level 5: which jobs are incremental, when a night gets one, and when each table last passed
+//! Incremental audits: which jobs are incremental, when a night gets one, and when each table last passed
 //! one.
 //!
 //! An incremental audit compares the rows that have reached a replica since their vnode's last proof; the replicas

@@ -106,7 +106,7 @@ pub enum RepairChange {
         /// The proposer's time.
         at: Stamp,
     },
-    /// Replaces the schedule and the window of the nightly audit. Level 3.
+    /// Replaces the schedule and the window of the nightly audit.
     ScheduleWithWindow {
         /// The new schedule.
         schedule: RepairSchedule,
@@ -115,7 +115,7 @@ pub enum RepairChange {
         /// The proposer's time.
         at: Stamp,
     },
-    /// Ends a nightly audit, which may have covered only some vnodes. Level 3.
+    /// Ends a nightly audit, which may have covered only some vnodes.
     EndNight {
         /// The job.
         job: u64,
@@ -132,14 +132,14 @@ pub enum RepairChange {
         /// The results by table and vnode.
         coverage: AuditCoverage,
     },
-    /// Updates the known conflicts between replicas after an audit. Level 4.
+    /// Updates the known conflicts between replicas after an audit.
     Conflicts {
         /// The newly found conflicts.
         found: Vec<Conflict>,
         /// The table and the cell of each conflict that has been resolved.
         resolved: Vec<(TableId, u64)>,
     },
-    /// A replica begins or ends writing healed rows to tables with change streams. The end resets the vnodes. Level 4.
+    /// A replica begins or ends writing healed rows to tables with change streams. The end resets the vnodes.
     Healing {
         /// The replica.
         node: NodeId,
@@ -148,12 +148,12 @@ pub enum RepairChange {
         /// `None` to begin. Otherwise the writes that began by this epoch have ended.
         ended: Option<Epoch>,
     },
-    /// Resets vnodes in all change streams, after a loss that no proven audit follows. Level 4.
+    /// Resets vnodes in all change streams, after a loss that no proven audit follows.
     Lost {
         /// The vnodes that may have lost rows.
         vnodes: BTreeSet<Vnode>,
     },
-    /// Starts an incremental audit, unless a job with this key is known. Level 5.
+    /// Starts an incremental audit, unless a job with this key is known.
     StartIncremental {
         /// The idempotency key.
         key: String,
@@ -163,7 +163,7 @@ pub enum RepairChange {
         at: Stamp,
     },
     /// Ends an audit like `End` or `EndNight`, and records what it has read. For an audit that was cancelled already,
-    /// it records only that. Level 6.
+    /// it records only that.
     EndAudit {
         /// The job.
         job: u64,
@@ -182,7 +182,7 @@ pub enum RepairChange {
         /// The extent of the data that it has read.
         extent: Box<RepairExtent>,
     },
-    /// Sets [`Repairs::allows_nightly_incremental`]. A night that has begun keeps its jobs. Level 6.
+    /// Sets [`Repairs::allows_nightly_incremental`]. A night that has begun keeps its jobs.
     NightlyIncremental {
         /// False to switch the nightly incremental audit off.
         enabled: bool,

@@ -10,7 +10,7 @@ use trefoil_model::{Stamp, TableId, wire_struct};
 
 use super::{RepairChange, RepairMode, RepairScope, RepairSpec, Repairs};
 use crate::metadata::schema::Schema;
-use crate::metadata::{Applied, Entry, Level, Reason, Refusal, Verdict};
+use crate::metadata::{Applied, Entry, Reason, Refusal, Verdict};
 
 pub(super) const DAY_S: u32 = 86_400;
 const DAY_US: i64 = DAY_S as i64 * 1_000_000;
@@ -123,10 +123,9 @@ impl Repairs {
     }
 
     /// The entry that records the existence of new tables and arms the schedule, if either is needed.
-    pub(in crate::metadata) fn observation(&self, level: Level, schema: &Schema, now: Stamp) -> Option<Entry> {
+    pub(in crate::metadata) fn observation(&self, schema: &Schema, now: Stamp) -> Option<Entry> {
         let is_needed = self.ledger.tables.len() < schema.tables.len() || !self.is_schedule_armed(now);
-        let is_allowed = level >= Level::TWO && !schema.tables.is_empty();
-        (is_needed && is_allowed).then_some(Entry::Repair(RepairChange::Observe { at: now }))
+        (is_needed && !schema.tables.is_empty()).then_some(Entry::Repair(RepairChange::Observe { at: now }))
     }
 
     pub(super) fn is_due(&self, now: Stamp) -> bool {

@@ -1,4 +1,4 @@
-//! The entry that creates a keyspace or table and grants its creator the rights on it. Level 4.
+//! The entry that creates a keyspace or table and grants its creator the rights on it.
 //!
 //! ```text
 //!  69 created by   role text | entry bytes

@@ -1,4 +1,4 @@
-//! Memberships: a member has all rights of the roles that are granted to it, and of theirs. Level 3.
+//! Memberships: a member has all rights of the roles that are granted to it, and of theirs.
 //!
 //! **Invariant:** both roles of a membership exist, and no role is a member of itself, directly or through others.
 

@@ -1,4 +1,4 @@
-//! Roles: who may connect to the cluster, and with which rights. Level 2.
+//! Roles: who may connect to the cluster, and with which rights.
 //!
 //! **Invariant:** a grant on a keyspace or table exists only while that object does. Grants hold names, so they survive
 //! TRUNCATE; they are removed together with their object, so a later object of the same name does not inherit them.
@@ -116,15 +116,15 @@ pub enum RoleAction {
     Grant(Vec<Grant>),
     /// Removes all of these grants, or none.
     Revoke(Vec<Grant>),
-    /// Sets whether the role may log in, with a password or a certificate. Level 3.
+    /// Sets whether the role may log in, with a password or a certificate.
     SetLogin(bool),
-    /// Makes the role a member of this one. Level 3.
+    /// Makes the role a member of this one.
     GrantRole(String),
-    /// Ends its membership in this role. Level 3.
+    /// Ends its membership in this role.
     RevokeRole(String),
-    /// As [`RoleAction::Grant`], with parts of the schema right. Level 3.
+    /// As [`RoleAction::Grant`], with parts of the schema right.
     GrantPermits(Vec<Permit>),
-    /// As [`RoleAction::Revoke`]. Revoking a part of the schema right leaves the other parts. Level 3.
+    /// As [`RoleAction::Revoke`]. Revoking a part of the schema right leaves the other parts.
     RevokePermits(Vec<Permit>),
 }
 

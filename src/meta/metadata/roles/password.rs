@@ -1,4 +1,4 @@
-//! The stored hash of a role's password: Argon2id or, from level 4, an imported bcrypt hash.
+//! The stored hash of a role's password: Argon2id or an imported bcrypt hash.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! Grants at the granularity of Cassandra's permissions, in which the schema right has three parts. Level 3.
+//! Grants at the granularity of Cassandra's permissions, in which the schema right has three parts.
 
 use std::fmt;
 

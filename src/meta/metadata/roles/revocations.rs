@@ -1,4 +1,4 @@
-//! Revoked certificates. Level 3.
+//! Revoked certificates.
 //!
 //! ```text
 //!  entry 156    revoke: target | revocation

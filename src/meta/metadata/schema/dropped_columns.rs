@@ -1,5 +1,5 @@
 //! The columns that were last dropped from each table. They serve to describe it, and to match it with an earlier table
-//! of its name. Cells refer to columns by ID, so nothing needs a name or a time to stay dropped. Level 3.
+//! of its name. Cells refer to columns by ID, so nothing needs a name or a time to stay dropped.
 //!
 //! ```text
 //! section   tables varint | (keyspace varint | table text | columns varint | column ...) ...      ascending

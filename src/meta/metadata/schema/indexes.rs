@@ -1,4 +1,4 @@
-//! CREATE and DROP INDEX: their encoding and their effect. Level 2.
+//! CREATE and DROP INDEX: their encoding and their effect.
 //!
 //! ```text
 //! create    keyspace text | table text | has name u8 | [name text] | column text | form | if not exists u8

@@ -1,4 +1,4 @@
-//! Inert options in the metadata: their encoding, and the entries that set them. Level 2.
+//! Inert options in the metadata: their encoding, and the entries that set them.
 //!
 //! ```text
 //! inert options      count varint | (name text | 1 u8 | text  or  name text | 2 u8 | map) ...     ascending by name

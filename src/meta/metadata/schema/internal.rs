@@ -1,4 +1,4 @@
-//! The two internal tables that every keyspace has from cluster level 2 on, and the change logs of its tables.
+//! The two internal tables that every keyspace has, and the change logs of its tables.
 //!
 //! They are derived from the keyspace and never stored in the metadata. Their rows are replicated, moved and rebuilt
 //! like any others, but they have no name that a statement could use. Snapshots omit them, except that a backup has the

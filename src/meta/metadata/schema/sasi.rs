@@ -1,4 +1,4 @@
-//! The rules of SASI declarations. As in Cassandra, unknown options are kept and have no effect. Level 3.
+//! The rules of SASI declarations. As in Cassandra, unknown options are kept and have no effect.
 
 use trefoil_model::{Column, ColumnKind, Index, Type};
 

@@ -1,4 +1,4 @@
-//! CREATE, ALTER and DROP MATERIALIZED VIEW: their encoding and their effect. Level 3.
+//! CREATE, ALTER and DROP MATERIALIZED VIEW: their encoding and their effect.
 //!
 //! Views are part of a table's options, so they follow it through TRUNCATE, snapshots, restores and rewinds. They refer
 //! to columns by name: while a table has views, its columns cannot be dropped, and renaming one changes the views too.

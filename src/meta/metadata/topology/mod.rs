@@ -1,4 +1,4 @@
-//! Changes of membership and ownership (level 2). `docs/replication.md` explains the protocol.
+//! Changes of membership and ownership. `docs/replication.md` explains the protocol.
 //!
 //! ```text
 //!  a plan        Start ─► Advance: Pending ► Learn ► Joint ► Done, in batches ─► Finish         plan.rs

@@ -1,4 +1,4 @@
-//! A restore, undo or rewind pauses the running plan (level 3).
+//! A restore, undo or rewind pauses the running plan.
 //!
 //! The entry that begins the restore returns the moving vnodes to Pending, as an abort does. None enters Learn until
 //! every node has loaded the restore, and then the driver continues by itself. Nothing about the pause is stored.

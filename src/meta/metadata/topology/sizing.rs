@@ -1,4 +1,4 @@
-//! The sizes that were declared for the regions, and the parked spares. Level 6.
+//! The sizes that were declared for the regions, and the parked spares.
 //!
 //! A *parked* spare may be switched off at any time. No entry gives it vnodes, and nothing waits for it.
 //!

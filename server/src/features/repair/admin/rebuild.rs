@@ -21,8 +21,6 @@ use crate::cluster::Cluster;
 use crate::features::repair;
 use crate::replication::rollback_loss::unaccepted;
 
-const FEATURE: &str = "recording a loss";
-
 /// Shows the rebuilds that wait, and accepts the loss of their data.
 pub(crate) struct RebuildAdmin {
     cluster: Arc<Cluster>,
@@ -66,14 +64,14 @@ impl RebuildAdmin {
         }
         if !keyspaces.is_empty() {
             let loss = Loss { at: Stamp(clock::stamp_us()), cause: LossCause::Rebuild, keyspaces, is_accepted: true };
-            commit_everywhere(&self.cluster, Entry::History(HistoryChange::Lost { loss }), FEATURE).await?;
+            commit_everywhere(&self.cluster, Entry::History(HistoryChange::Lost { loss })).await?;
         }
 
         let asked = state.keyspace_named(keyspace).map(|keyspace| keyspace.id);
         let times: BTreeSet<Stamp> =
             nodes.iter().flat_map(|node| unaccepted(&state, *node, asked)).map(|(at, _)| at).collect();
         if !times.is_empty() {
-            commit_everywhere(&self.cluster, Entry::History(HistoryChange::LossesAccepted { times }), FEATURE).await?;
+            commit_everywhere(&self.cluster, Entry::History(HistoryChange::LossesAccepted { times })).await?;
         }
         Ok(())
     }

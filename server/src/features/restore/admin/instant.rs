@@ -15,8 +15,6 @@ use crate::auth::Call;
 use crate::features::restore::job::instant::{check_source, record_in, require_hold};
 use crate::features::restore::job::{id, invalid, place};
 
-const FEATURE: &str = "an instant restore";
-
 /// The options of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct InstantOptions {
@@ -89,6 +87,6 @@ impl RestoreAdmin {
 
         let plan = Bytes::from(record.encode_to_vec());
         require_hold(&self.restores, restore, &plan).await?;
-        commit_everywhere(&self.cluster, Entry::RestoreSwitched { restore, plan }, FEATURE).await.map(drop)
+        commit_everywhere(&self.cluster, Entry::RestoreSwitched { restore, plan }).await.map(drop)
     }
 }

@@ -280,7 +280,7 @@ impl RestoreAdmin {
         let state = self.cluster.state();
         if let Some(undo) = state.loads().catch_up(restore).filter(|_| state.loads().is_undo(restore)) {
             access::check_cancel(caller, &state, &undo.tables)?;
-            let committed = commit_everywhere(&self.cluster, Entry::RestoreGivenUp(restore), "an undo").await;
+            let committed = commit_everywhere(&self.cluster, Entry::RestoreGivenUp(restore)).await;
             let (is_changed, _) = committed.map_err(v1::Error::into_status)?;
             if !is_changed
                 && !state.loads().is_undo_cancelled(restore)
@@ -289,7 +289,7 @@ impl RestoreAdmin {
                 return Err(not_running());
             }
             if let Some(release) = UndoNotice::release(&state, restore).filter(|_| request.accept_lost_writes) {
-                commit_everywhere(&self.cluster, release, "an undo").await.map_err(v1::Error::into_status)?;
+                commit_everywhere(&self.cluster, release).await.map_err(v1::Error::into_status)?;
             }
             return Ok(v1::CancelRestoreResponse {});
         }

@@ -157,7 +157,7 @@ impl RowRewindAdmin {
             if apply(&state, state.epoch(), &entry).1 == Ok(Applied::AlreadySo) {
                 return Ok(());
             }
-            runtime.block_on(commit_everywhere(&cluster, entry, "rewinding partitions")).map(drop)
+            runtime.block_on(commit_everywhere(&cluster, entry)).map(drop)
         })
     }
 }

@@ -70,12 +70,12 @@ impl RewindAdmin {
         let mut planned = planned?;
         require_hold(&self.restores, planned.rewind.id, &planned.record).await?;
         hold_for_undo(self.archive()?, &planned.rewind).await?;
-        commit_everywhere(&self.cluster, entry(&planned), "rewinding a table").await?;
+        commit_everywhere(&self.cluster, entry(&planned)).await?;
 
         // A move may have ended since the plan. The entry pauses all others.
         if let Err(refusal) = planned.check_undo_quorums(&self.cluster.state()) {
             let cancel = Entry::RestoreGivenUp(planned.rewind.id);
-            let (is_cancelled, _) = commit_everywhere(&self.cluster, cancel, "rewinding a table").await?;
+            let (is_cancelled, _) = commit_everywhere(&self.cluster, cancel).await?;
             if is_cancelled {
                 return Err(refusal);
             }

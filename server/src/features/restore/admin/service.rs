@@ -17,8 +17,6 @@ use crate::features::schema;
 use crate::metadata_log::ENTRY_BYTES_MAX;
 use crate::metrics::outcome_name;
 
-const FEATURE: &str = "restoring roles or settings";
-
 /// Most roles, grants or settings that one line about omissions names.
 const NAMED_MAX: usize = 10;
 
@@ -149,6 +147,6 @@ impl<'a> ServiceRestore<'a> {
             // Orphaned join tokens must not become valid again.
             self.admin.joins.revoke_orphaned_tokens(self.caller.auth(), None).await?;
         }
-        commit_everywhere(&self.admin.cluster, Entry::ServiceRestored(changes.entries), FEATURE).await.map(drop)
+        commit_everywhere(&self.admin.cluster, Entry::ServiceRestored(changes.entries)).await.map(drop)
     }
 }

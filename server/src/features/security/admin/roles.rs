@@ -96,7 +96,7 @@ impl RoleAdmin {
 
         let at_s = now_s();
         let entry = Entry::Certificates(CertificateChange::DropRole { role: role.clone(), if_exists, at_s });
-        let changed = self.commit_role(call, &role, entry, "managing roles").await?;
+        let changed = self.commit_role(call, &role, entry).await?;
         if changed.applied {
             certificates::wait_for_next_second(at_s).await;
         }
@@ -195,17 +195,17 @@ impl RoleAdmin {
     }
 
     async fn change_role(&self, call: &Call, role: String, action: RoleAction) -> Changed {
-        self.commit_role(call, &role, Entry::Role(RoleChange { role: role.clone(), action }), "managing roles").await
+        self.commit_role(call, &role, Entry::Role(RoleChange { role: role.clone(), action })).await
     }
 
     /// Through memberships, a change of one role can give the admin right to others, or take it. So orphaned join
     /// tokens are revoked before it, which keeps them from becoming valid again, and after it.
-    async fn commit_role(&self, call: &Call, name: &str, entry: Entry, feature: &str) -> Changed {
+    async fn commit_role(&self, call: &Call, name: &str, entry: Entry) -> Changed {
         let is_admin = || self.cluster.log.state().rights(name).is_some_and(|it| it.may(Right::Admin, Object::Cluster));
         self.joins.revoke_orphaned_tokens(call.auth(), None).await?;
 
         let was_admin = is_admin();
-        let (applied, nodes_behind) = commit_everywhere(&self.cluster, entry, feature).await?;
+        let (applied, nodes_behind) = commit_everywhere(&self.cluster, entry).await?;
         let demoted = (was_admin && !is_admin()).then_some(name);
         if let Err(error) = self.joins.revoke_orphaned_tokens(call.auth(), demoted).await {
             tracing::warn!("cannot revoke orphaned join tokens: {}; see `trefoil token list`", error.message);

@@ -1,4 +1,4 @@
-//! Join tokens, and the admission of nodes to a running cluster (level 2).
+//! Join tokens, and the admission of nodes to a running cluster.
 //!
 //! ```text
 //!  entry 18     admit: token hash | key hash | time | region | zone | peer address | client address

@@ -1,4 +1,4 @@
-//! The voters of the metadata log, as recorded in the cluster state (level 2).
+//! The voters of the metadata log, as recorded in the cluster state.
 //!
 //! ```text
 //!  entry 28    voters

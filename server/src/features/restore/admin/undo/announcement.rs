@@ -9,7 +9,7 @@ use trefoil_meta::metadata::{ClusterState, Entry, OldTimestamps, UndoBegun, Undo
 use trefoil_model::{NodeId, Stamp, TableId};
 use trefoil_proto::v1;
 
-use super::{FEATURE, precondition};
+use super::precondition;
 use crate::admin::commit::commit_everywhere;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -112,7 +112,7 @@ impl<'a> Announcement<'a> {
     /// Commits the entry that begins the undo. If the outcome is unknown, the announcement stays until it lapses.
     pub(super) async fn begin(&mut self, entry: Entry) -> Result<(), v1::Error> {
         let notices = std::mem::take(&mut self.notices);
-        let result = commit_everywhere(self.cluster, entry, FEATURE).await;
+        let result = commit_everywhere(self.cluster, entry).await;
         if result.as_ref().is_err_and(|error| error.outcome() == v1::Outcome::NotApplied) {
             self.notices = notices;
         }
@@ -135,7 +135,7 @@ impl<'a> Announcement<'a> {
             return Ok(Vec::new());
         }
 
-        commit_everywhere(self.cluster, entry(self.notices.clone(), until), FEATURE).await.map(|(_, behind)| behind)
+        commit_everywhere(self.cluster, entry(self.notices.clone(), until)).await.map(|(_, behind)| behind)
     }
 }
 
@@ -147,7 +147,7 @@ impl Drop for Announcement<'_> {
         let cluster = self.cluster.clone();
         let withdrawal = entry(std::mem::take(&mut self.notices), UndoNotice::ENDED);
         // If this fails, the announcement lapses.
-        runtime.spawn(async move { drop(commit_everywhere(&cluster, withdrawal, FEATURE).await) });
+        runtime.spawn(async move { drop(commit_everywhere(&cluster, withdrawal).await) });
     }
 }
 

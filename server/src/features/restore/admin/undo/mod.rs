@@ -42,8 +42,6 @@ use crate::features::schema;
 use announcement::{Announcement, as_announced};
 pub(crate) use handles::UndoAdmin;
 
-const FEATURE: &str = "an undo";
-
 /// The time for writes from before the announcement to commit, so that the comparison finds them.
 const COMMITS_AWAITED: Duration = Duration::from_secs(2);
 
@@ -127,7 +125,7 @@ impl Undoing<'_> {
         let undo = UndoOf { undo: planned.plan.begun.restore.restore, removed, keyspace, table };
         let recorded = |entry| RecordedEntry::of_undo(entry, undo.clone(), Stamp(clock::wall_us()));
         if let Some(creating) = planned.creating {
-            commit_everywhere(&self.admin.cluster, recorded(Entry::from(creating)), FEATURE).await?;
+            commit_everywhere(&self.admin.cluster, recorded(Entry::from(creating))).await?;
         }
         announcement.begin(recorded(Entry::UndoBegun(Box::new(planned.plan.begun)))).await?;
         Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })

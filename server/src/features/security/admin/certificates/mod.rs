@@ -29,8 +29,6 @@ use crate::net::tls::leases::facts;
 
 use request::Named;
 
-const FEATURE: &str = "revoking certificates";
-
 /// The most nodes that are asked at a time. It bounds the memory of their answers.
 const ASKED_MAX: usize = 32;
 
@@ -132,7 +130,7 @@ impl CertificateAdmin {
 
     /// Returns the nodes that have not confirmed the change.
     async fn commit(&self, change: CertificateChange) -> Result<Vec<u32>, Status> {
-        let committed = commit_everywhere(&self.cluster, Entry::Certificates(change), FEATURE).await;
+        let committed = commit_everywhere(&self.cluster, Entry::Certificates(change)).await;
         committed.map(|(_, nodes_behind)| nodes_behind).map_err(v1::Error::into_status)
     }
 
