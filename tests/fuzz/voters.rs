@@ -33,7 +33,7 @@ fn of(decoder: &str) -> Vec<Vec<u8>> {
         "raft append" => {
             vec![[VOTE, &[1], LOG_ID, &[3], &ENTRIES.concat(), &[1], LOG_ID].concat(), [VOTE, &[0, 0, 0]].concat()]
         }
-        "raft append answer" => vec![vec![0], [&[1, 1][..], LOG_ID].concat(), vec![2], [&[3][..], VOTE].concat()],
+        "raft append answer" => vec![vec![0], vec![2], [&[3][..], VOTE].concat()],
         "raft vote request" => vec![[VOTE, &[1], LOG_ID].concat()],
         "raft vote answer" => vec![[VOTE, &[1, 0]].concat(), [VOTE, &[0, 1], LOG_ID].concat()],
         "raft snapshot" => vec![[VOTE, &[1], LOG_ID, &[0], MEMBERSHIP, b"\x0240\x03abc"].concat()],

@@ -5,13 +5,13 @@
 //! again.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use trefoil_model::Result;
 
 use super::held::MetadataUpdate;
 use super::propose::Reply;
-use super::types::{Entry, LogId, Membership, StoredMembership, Types, Vote, VoterId};
-use super::wire::{SnapshotMessage, Wire};
+use super::types::{Entry, LogId, Membership, StoredMembership, Types, Vote};
+use super::wire::{AppendReply, SnapshotMessage, Wire};
 use super::{files, propose, pull, retired};
 
 /// The name of a format, and a function that decodes bytes and encodes the result again.
@@ -25,11 +25,11 @@ pub const EXACT: &[Decoder] = &[
     of::<StoredMembership>(),
     of::<Entry>(),
     of::<AppendEntriesRequest<Types>>(),
-    of::<AppendEntriesResponse<VoterId>>(),
-    of::<VoteRequest<VoterId>>(),
-    of::<VoteResponse<VoterId>>(),
+    of::<AppendReply>(),
+    of::<VoteRequest<Types>>(),
+    of::<VoteResponse<Types>>(),
     of::<SnapshotMessage>(),
-    of::<SnapshotResponse<VoterId>>(),
+    of::<SnapshotResponse<Types>>(),
     ("news", |bytes| MetadataUpdate::decode(bytes).map(|news| news.encode())),
     ("question for news", |bytes| pull::read_question(bytes).map(pull::question)),
     ("retired types", |bytes| retired::decode(bytes).map(|facts| retired::encode(&facts))),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +23,7 @@ use trefoil_proto::v1::CallKind;
 use super::files::Files;
 use super::raft_log::RaftLog;
 use super::recovery::{Answer, Permit, Recoveries, Standing};
-use super::types::{Raft, Vote, VoterId};
+use super::types::{NO_VOTE, Raft, Types, Vote};
 use super::wire::Wire;
 use super::{Timing, pull};
 use crate::net::rpc::CallError;
@@ -84,8 +85,8 @@ impl Gate {
     }
 }
 
-pub(super) fn probe() -> VoteRequest<VoterId> {
-    VoteRequest::new(Vote::default(), None)
+pub(super) fn probe() -> VoteRequest<Types> {
+    VoteRequest::new(NO_VOTE, None)
 }
 
 /// Opens the gate step by step, and ends when it is open or Raft has stopped.
@@ -121,6 +122,15 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> O
             }
         }
 
+        if permit.campaigns && !raft.runtime_config().is_elect_enabled() && voters.all().len() > 1 {
+            // The election timer has run while the gate kept the leader's messages out. Without this wait, a voter with
+            // a slow start would depose a healthy leader.
+            gate.permit.send_replace(Permit { campaigns: false, is_final: false, ..permit });
+            let mut metrics = raft.server_metrics();
+            let heard = metrics.wait_until(|now| now.last_leader_contact.is_some());
+            drop(timeout(gate.timing.heartbeat_interval(), heard).await);
+        }
+
         raft.runtime_config().elect(permit.campaigns);
         gate.permit.send_replace(permit);
         if permit.is_final {
@@ -135,7 +145,8 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> O
         }
 
         if permit.follows && own.last < permit.floor.last && nudged.elapsed() >= gate.timing.election_max {
-            // An idle leader does not notice that a follower has lost entries. This entry changes nothing.
+            // An idle leader of release 0.1.3 does not refill a follower that has lost entries. This entry
+            // changes nothing.
             drop(log.propose_anywhere(&Entry::NodeStarted(log.id()), gate.timing.election_min).await);
             nudged = Instant::now();
         }
@@ -149,7 +160,7 @@ async fn own_standing(raft: &Raft) -> Option<Standing> {
     raft.vote(probe()).await.ok().map(|response| answer(&response).standing)
 }
 
-fn answer(response: &VoteResponse<VoterId>) -> Answer {
+fn answer(response: &VoteResponse<Types>) -> Answer {
     let standing = Standing { ballot: response.vote.leader_id, last: response.last_log_id };
     Answer { standing, is_intact: !response.vote_granted }
 }

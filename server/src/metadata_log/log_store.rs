@@ -1,21 +1,20 @@
 //! Raft's log storage. The whole log is kept in memory, and every change is on disk before it is acknowledged.
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    AnyError, EntryPayload, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError,
-};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
 
 use super::files::{Files, LogFile, Logged};
-use super::types::{Entry, LogId, Proposal, StorageError, Types, Vote, VoterId};
+use super::types::{Entry, LogId, NO_VOTE, Proposal, Types, Vote};
 use crate::runtime::erased::spawn_blocking;
 
 /// The maximum bytes of entries in one message to a voter, unless it has a single entry. The voter must receive and
-/// sync them within one heartbeat interval, or the leader sends them again.
+/// sync them within `Timing::heartbeat`, or the leader sends them again.
 const APPEND_BYTES_MAX: usize = 256 << 10;
 
 /// The log, the vote, and a view of the log that readers hold without waiting for the disk.
@@ -27,8 +26,18 @@ pub(super) struct LogStore {
 }
 
 impl LogStore {
-    pub(super) fn open(files: Files) -> trefoil_model::Result<LogStore> {
-        let (file, logged) = LogFile::open(files.clone())?;
+    /// Opens the log of a voter whose state contains the entries up to `applied`.
+    pub(super) fn open(files: Files, applied: Option<LogId>) -> trefoil_model::Result<LogStore> {
+        let (mut file, mut logged) = LogFile::open(files.clone())?;
+
+        // Release 0.1.3 purges the log while it stores a snapshot, so a crash can leave a gap after the state, on which
+        // Raft does not start. The voter has then lost entries, and recovers like an older copy.
+        if logged.purged > applied {
+            files.mark_suspect(true)?;
+            logged = Logged { purged: applied, ..Logged::default() };
+            file.rewrite(&logged)?;
+        }
+
         Ok(LogStore { files, file: Arc::new(Mutex::new(file)), logged: Arc::new(RwLock::new(logged)) })
     }
 
@@ -36,36 +45,36 @@ impl LogStore {
     async fn on_file(
         &self,
         change: impl FnOnce(&mut LogFile) -> trefoil_model::Result<()> + Send + 'static,
-    ) -> Result<(), StorageError> {
+    ) -> io::Result<()> {
         let file = Arc::clone(&self.file);
-        blocking(ErrorSubject::Logs, ErrorVerb::Write, move || change(&mut file.lock())).await
+        blocking(move || change(&mut file.lock())).await
     }
 }
 
 /// Runs file work on a thread that may block, and turns its errors into Raft's.
 pub(super) async fn blocking<T: Send + 'static>(
-    subject: ErrorSubject<VoterId>,
-    verb: ErrorVerb,
     work: impl FnOnce() -> trefoil_model::Result<T> + Send + 'static,
-) -> Result<T, StorageError> {
-    let failed = |error: AnyError| StorageError::from(StorageIOError::new(subject, verb, error));
-    match spawn_blocking(work).await {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(failed(AnyError::new(&error))),
-        Err(error) => Err(failed(AnyError::new(&error))),
-    }
+) -> io::Result<T> {
+    spawn_blocking(work).await?.map_err(io::Error::other)
 }
 
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self.logged.read().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
+    /// Given no vote, Raft would assume one for this node. Answers to probes must name no node then (`gate.rs`).
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let files = self.files.clone();
+        let vote = blocking(move || files.read_vote()).await?;
+        Ok(vote.or(Some(NO_VOTE)))
+    }
+
     /// The entries of one message. Raft sends the rest of the range as soon as they are acknowledged.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         let logged = self.logged.read();
@@ -85,7 +94,7 @@ impl RaftLogReader<Types> for LogStore {
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let logged = self.logged.read();
         Ok(LogState { last_purged_log_id: logged.purged, last_log_id: logged.last() })
     }
@@ -94,18 +103,13 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let files = self.files.clone();
         let vote = *vote;
-        blocking(ErrorSubject::Vote, ErrorVerb::Write, move || files.write_vote(&vote)).await
+        blocking(move || files.write_vote(&vote)).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let files = self.files.clone();
-        blocking(ErrorSubject::Vote, ErrorVerb::Read, move || files.read_vote()).await
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -114,17 +118,18 @@ impl RaftLogStorage<Types> for LogStore {
         let copy = entries.clone();
         self.on_file(move |file| file.append(&copy)).await?;
         self.logged.write().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.on_file(move |file| file.truncate(log_id.index)).await?;
-        self.logged.write().entries.split_off(&log_id.index);
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let first_removed = last_kept.map_or(0, |last| last.index + 1);
+        self.on_file(move |file| file.truncate(first_removed)).await?;
+        self.logged.write().entries.split_off(&first_removed);
         Ok(())
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let kept = {
             let logged = self.logged.read();
             let entries = logged.entries.range(log_id.index + 1..).map(|(index, entry)| (*index, entry.clone()));
@@ -132,7 +137,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
 
         let file = Arc::clone(&self.file);
-        let kept = blocking(ErrorSubject::Logs, ErrorVerb::Delete, move || {
+        let kept = blocking(move || {
             file.lock().rewrite(&kept)?;
             Ok(kept)
         })

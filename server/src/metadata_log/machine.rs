@@ -3,16 +3,18 @@
 //! Because the `state` file is always as new as the last applied entry, a snapshot is built from memory on demand, and
 //! has no file of its own.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::files::Position;
 use super::held::Held;
 use super::log_store::blocking;
-use super::types::{Answer, Entry, LogId, Proposal, Snapshot, SnapshotMeta, StorageError, StoredMembership, Types};
+use super::types::{Answer, Entry, LogId, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types};
 
 pub(super) struct Machine {
     held: Arc<Held>,
@@ -33,37 +35,36 @@ pub(super) struct Builder {
 
 impl Builder {
     fn build(&self) -> Snapshot {
-        let meta = SnapshotMeta {
-            last_log_id: self.position.applied,
-            last_membership: self.position.membership.clone(),
-            snapshot_id: self.position.applied.map_or(0, |applied| applied.index).to_string(),
-        };
-        Snapshot { meta, snapshot: Box::new(self.held.state().encode().into()) }
+        let meta =
+            SnapshotMeta { last_log_id: self.position.applied, last_membership: self.position.membership.clone() };
+        Snapshot { meta, snapshot: self.held.state().encode().into() }
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         Ok(self.build())
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Bytes;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.position.applied, self.position.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let mut advance = self.held.advance();
         let mut position = self.position.clone();
         let mut answers = Vec::new();
-        for Entry { log_id, payload } in entries {
+        while let Some((Entry { log_id, payload }, responder)) = entries.try_next().await? {
             position.applied = Some(log_id);
             let verdict = match payload {
                 EntryPayload::Blank => None,
@@ -71,39 +72,39 @@ impl RaftStateMachine<Types> for Machine {
                     position.membership = StoredMembership::new(Some(log_id), membership);
                     None
                 }
-                EntryPayload::Normal(Proposal(bytes)) => advance
-                    .apply(log_id.index, bytes)
-                    .map_err(|error| StorageIOError::apply(log_id, AnyError::new(&error)))?,
+                EntryPayload::Normal(Proposal(bytes)) => {
+                    advance.apply(log_id.index, bytes).map_err(io::Error::other)?
+                }
             };
-            answers.push(Answer(verdict));
+            answers.extend(responder.map(|responder| (responder, Answer(verdict))));
         }
 
         let held = Arc::clone(&self.held);
         let at = position.clone();
-        blocking(ErrorSubject::StateMachine, ErrorVerb::Write, move || held.publish(advance, Some(&at))).await?;
+        blocking(move || held.publish(advance, Some(&at))).await?;
         self.position = position;
-        Ok(answers)
+
+        // A proposer hears of its entry only once the state is durable and visible.
+        for (responder, answer) in answers {
+            responder.send(answer);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder { held: Arc::clone(&self.held), position: self.position.clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Bytes>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<Bytes>) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
         let position = Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
         let held = Arc::clone(&self.held);
         let at = position.clone();
-        let subject = ErrorSubject::Snapshot(Some(meta.signature()));
-        blocking(subject, ErrorVerb::Write, move || held.replace(held.read(*snapshot)?, Some(&at))).await?;
+        blocking(move || held.replace(held.read(snapshot)?, Some(&at))).await?;
         self.position = position;
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         if self.position.applied.is_none() {
             return Ok(None);
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, EmptyNode};
 use tokio::time::timeout;
 use trefoil_meta::metadata::{ClusterState, Entry, Level, RaftMembers, VoterStep, Voters};
@@ -55,7 +56,7 @@ async fn decide(log: &RaftLog, raft: &Raft) -> Option<VoterStep> {
     }
 
     let (wanted, following) = probe_candidates(log, &state).await;
-    let metrics = raft.metrics().borrow().clone();
+    let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     let progress = metrics.replication?;
     let has_caught_up = |node: &NodeId| {
@@ -66,7 +67,7 @@ async fn decide(log: &RaftLog, raft: &Raft) -> Option<VoterStep> {
     let members = RaftMembers {
         voters: membership.get_joint_config().last()?.iter().map(|id| NodeId::from(*id)).collect(),
         is_joint: membership.get_joint_config().len() > 1,
-        learners: membership.learner_ids().map(NodeId::from).collect(),
+        learners: membership.non_write_voter_ids().map(NodeId::from).collect(),
         ready: following.into_iter().filter(has_caught_up).collect(),
     };
     state.voter_sets().next_step(&wanted, &members)

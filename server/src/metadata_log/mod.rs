@@ -160,10 +160,10 @@ pub enum ProposeError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// How long a voter may take to answer the leader. A voter with a longer round trip never acknowledges anything.
-    /// Raft also derives the interval between the leader's messages from it, which is 1.5 times as long.
+    /// The interval between the leader's heartbeats is 1.5 times as long.
     pub heartbeat: Duration,
     /// A voter starts an election when the leader has been silent for `election_max`, plus a time between this value
-    /// and `election_max` that differs by node. Must be longer than `heartbeat`.
+    /// and `election_max` that is drawn for each election. Must be longer than the interval between heartbeats.
     pub election_min: Duration,
     /// For this long after a message from the leader, a voter grants no vote to another candidate.
     pub election_max: Duration,
@@ -171,6 +171,13 @@ pub struct Timing {
     pub pull: Duration,
     /// The interval between two rounds of asking the other members during bootstrap.
     pub birth_retry: Duration,
+}
+
+impl Timing {
+    /// The interval between two heartbeats of the leader.
+    fn heartbeat_interval(self) -> Duration {
+        self.heartbeat * 3 / 2
+    }
 }
 
 impl Default for Timing {

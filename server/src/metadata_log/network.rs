@@ -4,42 +4,52 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{AnyError, EmptyNode, OptionalSend};
+use bytes::Bytes;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{EmptyNode, OptionalSend};
 use trefoil_model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 use super::types::{Snapshot, Types, Vote, VoterId};
-use super::wire::{SnapshotMessage, Wire};
+use super::wire::{AppendReply, SnapshotMessage, Wire};
 use crate::net::rpc::{CallError, PeerRpc};
 
-/// Raft backs off only if it cannot connect for an append, and repeats other failed calls at once. Without this pause,
-/// a voter that refuses calls, or a proxy in front of a dead one, would keep a core of the leader busy.
+/// Raft repeats a refused call at once, ten times, and then backs off. With this pause, those attempts outlast a short
+/// refusal, such as that of a new voter that is still starting Raft.
 const FAILURE_PAUSE: Duration = Duration::from_millis(25);
 
 /// Makes a [`Voter`] for each target.
-pub(super) struct Network(pub(super) Arc<dyn PeerRpc>);
+pub(super) struct Network {
+    pub(super) rpc: Arc<dyn PeerRpc>,
+    /// How long a voter may take to answer an append. Raft itself never gives up on a call.
+    pub(super) append_timeout: Duration,
+}
 
 /// The client for Raft's calls to one voter.
 pub(super) struct Voter {
     rpc: Arc<dyn PeerRpc>,
     target: NodeId,
+    append_timeout: Duration,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Voter;
 
     async fn new_client(&mut self, target: VoterId, _node: &EmptyNode) -> Voter {
-        Voter { rpc: Arc::clone(&self.0), target: target.into() }
+        Voter { rpc: Arc::clone(&self.rpc), target: target.into(), append_timeout: self.append_timeout }
     }
 }
 
 impl Voter {
-    async fn ask<A: Wire>(&self, kind: CallKind, question: &impl Wire, timeout: Duration) -> Result<A, AskError> {
-        let response = self.rpc.call(self.target, kind, question.encode(), timeout).await;
-        let answer = response.map_err(AskError::Call).and_then(|bytes| A::decode(bytes).map_err(AskError::Garbled));
+    async fn ask<A: Wire>(&self, kind: CallKind, question: Bytes, timeout: Duration) -> Result<A, RPCError<Types>> {
+        let answer = match self.rpc.call(self.target, kind, question, timeout).await {
+            Ok(bytes) => A::decode(bytes).map_err(|error| RPCError::Network(NetworkError::new(&error))),
+            Err(error @ CallError::NotSent(_)) => Err(RPCError::Unreachable(Unreachable::new(&error))),
+            Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
+        };
+
         if answer.is_err() {
             tokio::time::sleep(FAILURE_PAUSE).await;
         }
@@ -47,35 +57,31 @@ impl Voter {
     }
 }
 
-/// Why there is no answer from a voter.
-enum AskError {
-    Call(CallError),
-    Garbled(trefoil_model::Error),
-}
+/// The protocol has no messages for a pre-vote or a transfer of the leadership.
+impl RaftNetworkV2<Types> for Voter {
+    type SnapshotData = Bytes;
 
-impl<E: std::error::Error> From<AskError> for RPCError<VoterId, EmptyNode, E> {
-    fn from(unasked: AskError) -> Self {
-        match unasked {
-            AskError::Call(error @ CallError::NotSent(_)) => RPCError::Unreachable(Unreachable::new(&error)),
-            AskError::Call(error) => RPCError::Network(NetworkError::new(&error)),
-            AskError::Garbled(error) => RPCError::Network(NetworkError::new(&error)),
-        }
-    }
-}
-
-type Failure = RPCError<VoterId, EmptyNode, RaftError<VoterId>>;
-
-impl RaftNetwork<Types> for Voter {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<VoterId>, Failure> {
-        Ok(self.ask(CallKind::RaftAppend, &rpc, option.hard_ttl()).await?)
+        _option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        match self.ask(CallKind::RaftAppend, rpc.encode(), self.append_timeout).await? {
+            AppendReply::Success => Ok(Ok(rpc.last_log_id())),
+            AppendReply::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
+            AppendReply::Conflict => match rpc.prev_log_id {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                None => Err(RPCError::Network(NetworkError::from_string("a conflict before the first entry"))),
+            },
+        }
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<VoterId>, option: RPCOption) -> Result<VoteResponse<VoterId>, Failure> {
-        Ok(self.ask(CallKind::RaftVote, &rpc, option.hard_ttl()).await?)
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask(CallKind::RaftVote, rpc.encode(), option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -84,26 +90,22 @@ impl RaftNetwork<Types> for Voter {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<VoterId>, StreamingError<Types, Fatal<VoterId>>> {
-        let message = SnapshotMessage { vote, snapshot };
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let message = SnapshotMessage { vote, snapshot }.encode();
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = self.ask(CallKind::RaftSnapshot, &message, option.hard_ttl()) => match answer {
-                Ok(answer) => Ok(answer),
-                Err(AskError::Call(error)) => Err(StreamingError::Network(NetworkError::new(&error))),
-                Err(AskError::Garbled(error)) => Err(StreamingError::Network(NetworkError::from(AnyError::new(&error)))),
-            },
+            answer = self.ask(CallKind::RaftSnapshot, message, option.hard_ttl()) => Ok(answer?),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use futures_util::future::BoxFuture;
     use tokio::time::Instant;
 
     use super::*;
+    use crate::metadata_log::types::NO_VOTE;
 
     struct Refusing;
 
@@ -131,9 +133,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refused_append_cannot_be_repeated_at_once() {
-        let mut voter = Voter { rpc: Arc::new(Refusing), target: NodeId(2) };
+        let mut voter = Voter { rpc: Arc::new(Refusing), target: NodeId(2), append_timeout: Duration::from_secs(1) };
         let request =
-            AppendEntriesRequest { vote: Vote::default(), prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            AppendEntriesRequest { vote: NO_VOTE, prev_log_id: None, entries: Vec::new(), leader_commit: None };
 
         let began = Instant::now();
         assert!(voter.append_entries(request, RPCOption::new(Duration::from_secs(1))).await.is_err());

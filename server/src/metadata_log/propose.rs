@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep, timeout};
 use trefoil_meta::metadata::{Applied, Entry, Epoch, Refusal, Verdict};
@@ -25,6 +27,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader may take to confirm that it still leads.
 const LEAD_CHECK: Duration = Duration::from_secs(2);
+/// The least time that a call leaves for the answer, unless the call is very short.
+const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 
 /// A flag in the wait field of a request, which tells the receiver to forward the entry to the leader. Earlier releases
 /// read it as the longest wait, and only name the leader.
@@ -123,6 +127,12 @@ fn question_with(flags: u64, wait: Duration, entry: &Bytes) -> Bytes {
     out.into()
 }
 
+/// How long a voter may take in a call that times out after `wait`. The rest is for its answer: a leader without a
+/// quorum uses all of its time, and an answer that comes too late leaves the outcome unknown.
+fn callee_wait(wait: Duration) -> Duration {
+    wait - (wait / 10).max(ANSWER_MARGIN.min(wait / 2))
+}
+
 /// Decodes a request. Returns the wait, the entry, and whether to relay the entry.
 pub(super) fn read_question(bytes: Bytes) -> Result<(Duration, Bytes, bool)> {
     let mut reader = Reader::new("proposal", bytes);
@@ -196,7 +206,7 @@ impl RaftLog {
         }
 
         let answer = match path.relay {
-            Some(relay) => self.call(relay, question_with(RELAY, left - left / 10, entry), left).await,
+            Some(relay) => self.call(relay, question_with(RELAY, callee_wait(left), entry), left).await,
             None => self.ask(path.leader, entry, left).await,
         };
         let finding = match answer {
@@ -249,8 +259,7 @@ impl RaftLog {
         if voter == self.id() {
             return Ok(self.propose_here(entry.clone(), wait).await);
         }
-        // The voter gets a shorter wait, so that it can report what it is waiting for before this call times out.
-        self.call(voter, question(wait - wait / 10, entry), wait).await
+        self.call(voter, question(callee_wait(wait), entry), wait).await
     }
 
     async fn call(&self, voter: NodeId, question: Bytes, wait: Duration) -> Result<Reply, CallError> {
@@ -266,14 +275,14 @@ impl RaftLog {
         if let Some(reason) = self.recovery() {
             return Reply::NotNow(format!("reports: {reason}"));
         }
-        let leader = raft.metrics().borrow().current_leader.map(NodeId::from);
+        let leader = raft.metrics().borrow_watched().current_leader.map(NodeId::from);
         if leader != Some(self.id()) || entry.is_empty() {
             return Reply::NotLeader(leader);
         }
 
-        match timeout(wait.min(LEAD_CHECK), raft.ensure_linearizable()).await {
+        match timeout(wait.min(LEAD_CHECK), raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 return Reply::NotLeader(forward.leader_id.map(NodeId::from));
             }
             Ok(Err(error)) => return Reply::NotNow(format!("is the leader but has no quorum: {error}")),
@@ -300,8 +309,12 @@ impl RaftLog {
 
         match timeout(left, write).await {
             Ok(Ok((index, verdict))) => Reply::Done(Epoch { index, ..self.held().state().epoch() }, verdict),
-            // The entry may have been appended before leadership was lost, so its outcome is unknown.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+            // Raft has refused the entry before appending it.
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+                Reply::NotLeader(forward.leader_id.map(NodeId::from))
+            }
+            // The entry has left this log, but another voter may have it.
+            Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
                 Reply::Unknown("it lost the leadership".into())
             }
             Ok(Err(error)) => Reply::Unknown(error.to_string()),

@@ -8,6 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -22,8 +23,8 @@ use super::gate::{self, DirectoryCheck};
 use super::held::Held;
 use super::recovery::Standing;
 use super::role::{self, Voter};
-use super::types::{Raft, Types, VoterId};
-use super::wire::{SnapshotMessage, Wire};
+use super::types::{LogId, Raft, Types, Vote};
+use super::wire::{AppendReply, SnapshotMessage, Wire};
 use super::{MetadataLog, ProposeError, Proposed, RetiredTypes, Timing, fork, propose, pull};
 use crate::net::rpc::{CallError, PeerRpc};
 use crate::runtime::erased::{spawn, spawn_blocking};
@@ -53,9 +54,9 @@ impl RaftLog {
         let Some(voter) = self.voter.load_full() else { return };
         let Voter { raft, gate, .. } = &*voter;
         let mut pause = first;
-        while gate.is_open() && raft.metrics().borrow().current_leader.is_none() {
+        while gate.is_open() && raft.metrics().borrow_watched().current_leader.is_none() {
             // An error means that Raft has stopped.
-            if raft.trigger().elect().await.is_err() {
+            if raft.trigger().elect(false).await.is_err() {
                 return;
             }
             tokio::time::sleep(pause).await;
@@ -66,12 +67,17 @@ impl RaftLog {
     /// Sets this node's part in elections, unless it is no voter or is still recovering.
     pub(crate) async fn set_candidacy(&self, candidacy: Candidacy) {
         let Some(voter) = self.voter.load_full().filter(|voter| voter.gate.is_open()) else { return };
-        voter.raft.runtime_config().elect(candidacy != Candidacy::Abstain);
+
+        // Setting the switch wakes Raft, even if it changes nothing.
+        let campaigns = candidacy != Candidacy::Abstain;
+        if voter.raft.runtime_config().is_elect_enabled() != campaigns {
+            voter.raft.runtime_config().elect(campaigns);
+        }
 
         if candidacy == Candidacy::TakeOver && self.held.state().voters().contains(&self.id()) {
             tracing::warn!("the leader of the metadata log is failing; calling an election");
             // It fails only once Raft has stopped, which is reported elsewhere.
-            let _ = voter.raft.trigger().elect().await;
+            let _ = voter.raft.trigger().elect(false).await;
         }
     }
 
@@ -224,10 +230,10 @@ impl RaftLog {
                 let mut request: AppendEntriesRequest<Types> = Wire::decode(body).map_err(garbled)?;
                 gate.admit(|permit| permit.follows(request.vote.leader_id)).await?;
                 fork::bridge(raft, &self.held, &mut request, self.timing.heartbeat / 2).await?;
-                Ok(raft.append_entries(request).await.map_err(refused)?.encode())
+                Ok(AppendReply::from(raft.append_entries(request).await.map_err(refused)?).encode())
             }
             CallKind::RaftVote => {
-                let request: VoteRequest<VoterId> = Wire::decode(body).map_err(garbled)?;
+                let request: VoteRequest<Types> = Wire::decode(body).map_err(garbled)?;
                 let is_probe = request == gate::probe();
                 if !is_probe {
                     let candidate = Standing { ballot: request.vote.leader_id, last: request.last_log_id };
@@ -242,17 +248,34 @@ impl RaftLog {
             }
             CallKind::RaftSnapshot => {
                 let SnapshotMessage { vote, snapshot } = Wire::decode(body).map_err(garbled)?;
-                // Raft would stop permanently on an error here too, so a snapshot that it cannot install must not reach
-                // it.
+                // A snapshot that Raft cannot install must not reach it, because Raft would stop permanently.
                 let held = Arc::clone(&self.held);
                 let state = Bytes::clone(&snapshot.snapshot);
                 let read = spawn_blocking(move || held.read(state).map(drop)).await;
                 read.map_err(refused)?.map_err(garbled)?;
+                check_position(raft, vote, snapshot.meta.last_log_id)?;
+
                 gate.admit(|permit| permit.follows(vote.leader_id)).await?;
                 Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(refused)?.encode())
             }
             _ => Err(CallError::Refused(format!("{} is not a metadata log request", kind.as_str_name()))),
         }
+    }
+}
+
+/// Refuses a snapshot that ends at `last`, if that contradicts its sender's vote or what this voter has committed. A
+/// deposed leader of release 0.1.3 can send entries of its successor, and a leader with a forked log an earlier index.
+fn check_position(raft: &Raft, vote: Vote, last: Option<LogId>) -> Result<(), CallError> {
+    let Some(last) = last else { return Ok(()) };
+    if last.leader_id > vote.leader_id {
+        return Err(refused(format!("the snapshot ends at {last}, which is later than its sender's vote {vote}")));
+    }
+
+    match raft.metrics().borrow_watched().local_committed {
+        Some(committed) if last > committed && last.index <= committed.index => {
+            Err(refused(format!("the snapshot ends at {last}, but this voter has committed {committed}")))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -266,7 +289,7 @@ impl MetadataLog for RaftLog {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.raft()?.metrics().borrow().current_leader.map(NodeId::from)
+        self.raft()?.metrics().borrow_watched().current_leader.map(NodeId::from)
     }
 
     fn locate_leader(&self) -> BoxFuture<'_, Option<NodeId>> {

@@ -10,6 +10,8 @@
 //! at present, so that an ordinary restart needs no more than a quorum. See `docs/decisions/0033`.
 //!
 //! While the voters change, a suspect voter must satisfy this for the current set and for the next.
+//!
+//! This holds only if Raft starts no election that the permit forbids. `role.rs` configures it so.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +19,10 @@ use trefoil_meta::metadata::Voters;
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
 
-use super::types::{LogId, VoterId};
-
-/// A term and the candidate in it, totally ordered.
-pub(super) type Ballot = openraft::LeaderId<VoterId>;
+use super::types::{Ballot, LogId, NO_BALLOT, VoterId};
 
 /// The highest ballot that a voter has accepted, and the end of its log.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Standing {
     pub(super) ballot: Ballot,
     pub(super) last: Option<LogId>,
@@ -67,6 +66,12 @@ pub(super) struct Recoveries {
     is_suspect: bool,
     quorum_suffices: bool,
     by_set: BTreeMap<BTreeSet<NodeId>, Recovery>,
+}
+
+impl Default for Standing {
+    fn default() -> Standing {
+        Standing { ballot: NO_BALLOT, last: None }
+    }
 }
 
 impl Standing {
@@ -171,7 +176,7 @@ impl Recovery {
                 .map(|standing| standing.ballot)
                 .filter(|ballot| *ballot > own.ballot)
                 .max()
-                .unwrap_or_default(),
+                .unwrap_or(NO_BALLOT),
             last: standings().map(|standing| standing.last).max().flatten(),
         };
 

@@ -2,13 +2,14 @@
 //!
 //! A former voter keeps its Raft files and its position: if it votes again, it has forgotten nothing.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{Fatal, InitializeError, RaftError};
-use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
-use tokio::sync::watch;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, InitializeError, RaftError};
+use openraft::{Config, EmptyNode, SnapshotPolicy};
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Error, NodeId, Result};
@@ -30,6 +31,8 @@ const FOUNDER: NodeId = NodeId(1);
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
 /// The number of entries that a voter keeps after a snapshot, for voters that lag slightly.
 const KEPT_ENTRIES: u64 = 200;
+/// The pause between attempts to reach a voter that does not answer. Raft continues a series of equal pauses as it is.
+const BACKOFF: &str = "500ms 500ms 500ms";
 
 /// Raft, running on this node as a voter or as a learner that is about to become one.
 pub(super) struct Voter {
@@ -43,8 +46,11 @@ impl Voter {
         let held = log.held().clone();
         let files = log.files().clone();
         let timing = log.timing();
-        let opened =
-            spawn_blocking(move || Ok::<_, Error>((prepare_start(&files, &held, timing)?, LogStore::open(files)?)));
+        let opened = spawn_blocking(move || {
+            held.settle()?;
+            let store = LogStore::open(files.clone(), held.position().applied)?;
+            Ok::<_, Error>((prepare_start(&files, &held, timing)?, store))
+        });
         let (gate, store) = opened.await.map_err(not_started)??;
 
         let gate = Arc::new(gate);
@@ -52,15 +58,19 @@ impl Voter {
         let state = log.held().state();
         let machine = Machine::new(held.clone(), held.position());
         let config = Arc::new(Config { enable_elect: gate.is_open(), ..raft_config(&state, timing)? });
-        let network = Network(log.rpc().clone());
+        let network = Network { rpc: log.rpc().clone(), append_timeout: timing.heartbeat };
         let raft = Raft::new(held.me().into(), config, network, store, machine).await.map_err(not_started)?;
         if held.me() == FOUNDER && state.epoch() == Epoch::default() && gate.is_open() {
             initialize_log(&raft, &state).await?;
         }
 
         log.files().wait_for_room(true);
+        if state.ring().nodes().count() == 1 {
+            await_own_election(&raft, timing).await;
+        }
+
         let mut tasks = vec![
-            spawn(report_raft_failure(raft.metrics(), log.dropped_out().clone())).abort_handle(),
+            spawn(report_raft_failure(log.clone(), raft.clone())).abort_handle(),
             spawn(membership::keep_voters(log.clone(), raft.clone())).abort_handle(),
         ];
         if !gate.is_open() {
@@ -74,7 +84,7 @@ impl Voter {
             task.abort();
         }
         files.wait_for_room(false);
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "the metadata log did not stop cleanly");
         }
     }
@@ -102,13 +112,13 @@ pub(super) async fn follow_state(log: Arc<RaftLog>) {
 
 /// Prepares a voter's files for its start, and returns the gate that it starts with.
 fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
-    held.settle()?;
     let state = held.state();
     if state.ring().nodes().count() == 1 {
         return Ok(Gate::open(timing));
     }
 
-    // Raft would resume a former leader in its old term, where it could give used log ids to new entries.
+    // A former leader must not count as the leader again in its old term, where it could give used log ids to new
+    // entries.
     let me = held.me();
     let vote = files.read_vote()?;
     if let Some(vote) = vote.filter(|vote| vote.committed && vote.leader_id.node_id == VoterId::from(me)) {
@@ -124,26 +134,36 @@ fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
     Ok(if is_forming && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) })
 }
 
+/// Waits until the only node of a cluster has elected itself and applied its log, so that it leads once it serves. If
+/// its disk is too slow for that, the start continues.
+async fn await_own_election(raft: &Raft, timing: Timing) {
+    let mut metrics = raft.metrics();
+    let elected = metrics.wait_until(|now| {
+        let is_own_term = now.last_applied.is_some_and(|applied| applied.leader_id == now.vote.leader_id);
+        now.state.is_leader() && is_own_term
+    });
+    drop(timeout(timing.election_max, elected).await);
+}
+
 fn not_started(error: impl std::fmt::Display) -> Error {
     Error::invalid("metadata log", error.to_string())
 }
 
 /// Waits for Raft to end, and reports that unless it was a requested shutdown. Raft stops permanently at the first
 /// failure of its files, and then refuses every request.
-async fn report_raft_failure(
-    mut metrics: watch::Receiver<RaftMetrics<VoterId, EmptyNode>>,
-    dropped_out: Arc<OnceLock<String>>,
-) {
-    let ended = metrics.wait_for(|now| now.running_state.is_err()).await;
-    let cause = match ended.map(|last| last.running_state.clone()) {
-        Ok(Ok(()) | Err(Fatal::Stopped)) => return,
+async fn report_raft_failure(log: Arc<RaftLog>, raft: Raft) {
+    let ended = raft.metrics().wait_until(|now| now.running_state.is_err()).await;
+    let cause = match ended.map(|last| last.running_state) {
+        Ok(Ok(())) => return,
+        // Raft also stops without naming a cause if its state machine has failed.
+        Ok(Err(Fatal::Stopped)) if log.raft().is_none() => return,
         Ok(Err(fatal)) => fatal.to_string(),
         Err(_) => "the Raft task exited".to_owned(),
     };
 
     let text = format!("the metadata log has stopped on this node: {cause}; check the disk, then restart the node");
     tracing::error!("{text}");
-    dropped_out.get_or_init(|| text);
+    log.dropped_out().get_or_init(|| text);
 }
 
 /// Gives a new log its voters. Only the founder does this, so that no second log can begin beside the first.
@@ -159,13 +179,19 @@ fn raft_config(state: &ClusterState, timing: Timing) -> Result<Config> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: state.name().into(),
-        heartbeat_interval: millis(timing.heartbeat),
+        heartbeat_interval: millis(timing.heartbeat_interval()),
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
         replication_lag_threshold: SNAPSHOT_EVERY_ENTRIES * 2,
+        backoff: Some(BACKOFF.to_owned()),
+        // A leader refills a follower that was restored from a copy. This is safe only together with `recovery.rs`.
+        allow_log_reversion: Some(true),
+        // A former leader would campaign at its start, even while its gate forbids elections.
+        enable_leader_restore: Some(false),
+        enable_pre_vote: Some(false),
         ..Config::default()
     };
     config.validate().map_err(not_started)

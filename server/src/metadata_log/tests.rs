@@ -5,8 +5,9 @@
 use std::path::Path;
 use std::time::Instant;
 
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::async_runtime::WatchReceiver;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, ReadPolicy, StorageError};
 use trefoil_meta::metadata::{Birth, Member, Reason, Voters, birth};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::frame::put_frame;
@@ -20,12 +21,13 @@ use super::held::{Held, MetadataUpdate};
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::propose::Reply;
-use super::types::{self, LogId, Proposal, StorageError, Types, Vote, VoterId};
+use super::types::{self, Ballot, LogId, Proposal, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
 use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
 mod changes;
+mod fork;
 mod formats;
 mod levels;
 mod restored;
@@ -54,7 +56,7 @@ async fn leader(nodes: &Nodes) -> usize {
         for (at, site) in nodes.sites.iter().enumerate() {
             let log = site.log();
             if let Some(raft) = log.raft()
-                && raft.ensure_linearizable().await.is_ok()
+                && raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
             {
                 return at;
             }
@@ -234,9 +236,9 @@ fn directory() -> (MemoryVfs, Files) {
 struct Fresh;
 
 impl StoreBuilder<Types, LogStore, Machine, ()> for Fresh {
-    async fn build(&self) -> Result<((), LogStore, Machine), StorageError> {
+    async fn build(&self) -> Result<((), LogStore, Machine), StorageError<Types>> {
         let (_, files) = directory();
-        let store = LogStore::open(files.clone()).unwrap();
+        let store = LogStore::open(files.clone(), None).unwrap();
         files.begin(NodeId(1), &seed(&[("eu", "a")])).unwrap();
         let held = Held::new(files.clone(), files.read_state().unwrap().unwrap());
         Ok(((), store, Machine::new(held, Position::default())))
@@ -251,13 +253,13 @@ impl From<u64> for VoterId {
 }
 
 /// Eight cases of the suite sleep for a second each.
-#[test]
-fn the_stores_keep_what_raft_relies_on() {
-    Suite::test_all(Fresh).unwrap();
+#[tokio::test(start_paused = true)]
+async fn the_stores_keep_what_raft_relies_on() {
+    Suite::test_all(Fresh).await.unwrap();
 }
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, VoterId(1)), index)
+    LogId::new(Ballot { term, node_id: VoterId(1) }, index)
 }
 
 fn entry(term: u64, index: u64) -> types::Entry {
@@ -546,11 +548,11 @@ fn whatever_a_peer_sends_is_read_or_refused() {
     garble(&propose::question(WAIT, &drop), propose::read_question);
     garble(&pull::question(epoch), pull::read_question);
     let vote = Vote::new_committed(7, VoterId(2));
-    garble(&openraft::raft::VoteRequest::<VoterId>::new(vote, Some(log_id(6, 40))).encode(), |bytes| {
-        openraft::raft::VoteRequest::<VoterId>::decode(bytes)
+    garble(&openraft::raft::VoteRequest::<Types>::new(vote, Some(log_id(6, 40))).encode(), |bytes| {
+        openraft::raft::VoteRequest::<Types>::decode(bytes)
     });
-    garble(&openraft::raft::SnapshotResponse::<VoterId>::new(vote).encode(), |bytes| {
-        openraft::raft::SnapshotResponse::<VoterId>::decode(bytes)
+    garble(&openraft::raft::SnapshotResponse::<Types>::new(vote).encode(), |bytes| {
+        openraft::raft::SnapshotResponse::<Types>::decode(bytes)
     });
 }
 

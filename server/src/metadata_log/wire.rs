@@ -12,14 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{CommittedLeaderId, EmptyNode, EntryPayload};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{EmptyNode, EntryPayload};
 use trefoil_model::Result;
 use trefoil_model::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil_model::cold::CollectMap;
 
 use super::types::{
-    Entry, LogId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types, Vote, VoterId,
+    Ballot, Entry, LogId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types, Vote, VoterId,
 };
 
 /// A type with one binary encoding.
@@ -102,7 +102,7 @@ impl Wire for LogId {
     }
 
     fn read(reader: &mut Reader) -> Result<Self> {
-        let leader = CommittedLeaderId::new(read_number(reader)?, read_id(reader)?);
+        let leader = Ballot { term: read_number(reader)?, node_id: read_id(reader)? };
         Ok(LogId::new(leader, read_number(reader)?))
     }
 }
@@ -167,10 +167,8 @@ impl Wire for Membership {
         let configs: Vec<BTreeSet<VoterId>> = read_list(reader, read_ids)?;
         let nodes: BTreeMap<VoterId, EmptyNode> =
             read_ids(reader)?.into_iter().map(|id| (id, EmptyNode {})).collect_map();
-        if let Some(stranger) = configs.iter().flatten().find(|id| !nodes.contains_key(id)) {
-            return Err(reader.corrupt(format!("voter {stranger} is not among the nodes")).into());
-        }
-        Ok(Membership::new(configs, nodes))
+        Membership::new(configs, nodes)
+            .map_err(|stranger| reader.corrupt(format!("voter {} is not among the nodes", stranger.node_id)).into())
     }
 }
 
@@ -238,18 +236,37 @@ impl Wire for AppendEntriesRequest<Types> {
     }
 }
 
-impl Wire for AppendEntriesResponse<VoterId> {
+/// A voter's answer to an append.
+///
+/// `0` | `2` | `3`, vote. The tag `1` is reserved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendReply {
+    /// The voter has all entries of the request.
+    Success,
+    /// The voter lacks the entry before them.
+    Conflict,
+    /// The voter has accepted a later vote than the leader's.
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<Types>> for AppendReply {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => AppendReply::Success,
+            Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+        }
+    }
+}
+
+impl Wire for AppendReply {
     const WHAT: &'static str = "raft append answer";
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            AppendEntriesResponse::Success => out.push(0),
-            AppendEntriesResponse::PartialSuccess(log_id) => {
-                out.push(1);
-                log_id.put(out);
-            }
-            AppendEntriesResponse::Conflict => out.push(2),
-            AppendEntriesResponse::HigherVote(vote) => {
+            AppendReply::Success => out.push(0),
+            AppendReply::Conflict => out.push(2),
+            AppendReply::HigherVote(vote) => {
                 out.push(3);
                 vote.put(out);
             }
@@ -258,16 +275,15 @@ impl Wire for AppendEntriesResponse<VoterId> {
 
     fn read(reader: &mut Reader) -> Result<Self> {
         Ok(match reader.u8()? {
-            0 => AppendEntriesResponse::Success,
-            1 => AppendEntriesResponse::PartialSuccess(Option::read(reader)?),
-            2 => AppendEntriesResponse::Conflict,
-            3 => AppendEntriesResponse::HigherVote(Vote::read(reader)?),
+            0 => AppendReply::Success,
+            2 => AppendReply::Conflict,
+            3 => AppendReply::HigherVote(Vote::read(reader)?),
             other => return Err(reader.corrupt(format!("unknown reply kind {other}")).into()),
         })
     }
 }
 
-impl Wire for VoteRequest<VoterId> {
+impl Wire for VoteRequest<Types> {
     const WHAT: &'static str = "raft vote request";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -276,11 +292,11 @@ impl Wire for VoteRequest<VoterId> {
     }
 
     fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(VoteRequest { vote: Vote::read(reader)?, last_log_id: Option::read(reader)? })
+        Ok(VoteRequest::new(Vote::read(reader)?, Option::read(reader)?))
     }
 }
 
-impl Wire for VoteResponse<VoterId> {
+impl Wire for VoteResponse<Types> {
     const WHAT: &'static str = "raft vote answer";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -298,7 +314,7 @@ impl Wire for VoteResponse<VoterId> {
     }
 }
 
-impl Wire for SnapshotResponse<VoterId> {
+impl Wire for SnapshotResponse<Types> {
     const WHAT: &'static str = "raft snapshot answer";
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -320,21 +336,25 @@ impl Wire for SnapshotMessage {
     const WHAT: &'static str = "raft snapshot";
 
     fn put(&self, out: &mut Vec<u8>) {
-        let SnapshotMeta { last_log_id, last_membership, snapshot_id } = &self.snapshot.meta;
+        let SnapshotMeta { last_log_id, last_membership } = &self.snapshot.meta;
         self.vote.put(out);
         last_log_id.put(out);
         last_membership.put(out);
-        put_bytes(out, snapshot_id.as_bytes());
+        put_bytes(out, snapshot_id(*last_log_id).as_bytes());
         put_bytes(out, &self.snapshot.snapshot);
     }
 
     fn read(reader: &mut Reader) -> Result<Self> {
         let vote = Vote::read(reader)?;
-        let meta = SnapshotMeta {
-            last_log_id: Option::read(reader)?,
-            last_membership: StoredMembership::read(reader)?,
-            snapshot_id: reader.text()?,
-        };
-        Ok(SnapshotMessage { vote, snapshot: Snapshot { meta, snapshot: Box::new(reader.bytes()?) } })
+        let meta =
+            SnapshotMeta { last_log_id: Option::read(reader)?, last_membership: StoredMembership::read(reader)? };
+        if reader.text()? != snapshot_id(meta.last_log_id) {
+            return Err(reader.corrupt("the snapshot's ID is not the index of its last entry").into());
+        }
+        Ok(SnapshotMessage { vote, snapshot: Snapshot { meta, snapshot: reader.bytes()? } })
     }
+}
+
+fn snapshot_id(last: Option<LogId>) -> String {
+    last.map_or(0, |last| last.index).to_string()
 }

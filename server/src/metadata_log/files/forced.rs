@@ -6,15 +6,13 @@
 //!
 //! A node does not start while that marker exists, so it never runs on a mix of old and new files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use openraft::{CommittedLeaderId, EmptyNode};
 use trefoil_meta::metadata::{Applied, ClusterState, ForcedRecovery, Survivor};
-use trefoil_model::cold::CollectMap;
 use trefoil_model::{Error, Result};
 
 use super::{Files, Position, Saved};
-use crate::metadata_log::types::{LogId, Membership, StoredMembership, Vote, VoterId};
+use crate::metadata_log::types::{Ballot, LogId, Membership, StoredMembership, Vote, VoterId};
 
 const MARKER_PREFIX: &str = "forcing-";
 
@@ -86,8 +84,7 @@ impl Files {
 
 /// Every voter starts as if it had installed the same snapshot. None has to found the log: they elect a leader.
 fn first_position(state: &ClusterState) -> Position {
-    let applied = Some(LogId::new(CommittedLeaderId::new(FIRST_TERM, VoterId::default()), state.epoch().index));
+    let applied = Some(LogId::new(Ballot { term: FIRST_TERM, node_id: VoterId::default() }, state.epoch().index));
     let voters: BTreeSet<VoterId> = state.voters().iter().map(|voter| VoterId::from(*voter)).collect();
-    let nodes: BTreeMap<VoterId, EmptyNode> = voters.iter().map(|voter| (*voter, EmptyNode {})).collect_map();
-    Position { applied, membership: StoredMembership::new(applied, Membership::new(vec![voters], nodes)) }
+    Position { applied, membership: StoredMembership::new(applied, Membership::from(voters)) }
 }

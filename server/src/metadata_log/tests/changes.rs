@@ -63,7 +63,7 @@ async fn settle(nodes: &Nodes, running: &[u32], voters: &[u32]) {
     let logs: Vec<_> = running.iter().map(|node| site(nodes, *node).log()).collect();
     let is_settled = |log: &Arc<RaftLog>| {
         let members = log.raft().map(|raft| {
-            let membership = raft.metrics().borrow().membership_config.clone();
+            let membership = raft.metrics().borrow_watched().membership_config.clone();
             membership.nodes().map(|(id, _)| NodeId::from(*id)).collect::<BTreeSet<_>>()
         });
         (log.state() == logs[0].state() && *log.state().voter_sets() == expected && log.recovery().is_none())
@@ -72,7 +72,7 @@ async fn settle(nodes: &Nodes, running: &[u32], voters: &[u32]) {
     let began = tokio::time::Instant::now();
     while !logs.iter().all(is_settled) {
         let describe = |log: &Arc<RaftLog>| {
-            let (state, raft) = (log.state(), log.raft().map(|raft| raft.metrics().borrow().to_string()));
+            let (state, raft) = (log.state(), log.raft().map(|raft| raft.metrics().borrow_watched().to_string()));
             let (plan, own) = (state.plan().map(|plan| plan.id), state.ring().node(log.me()).map(|node| node.state));
             let (me, epoch, waits) = (log.me(), state.epoch(), log.recovery());
             format!("\n{me} {own:?} at {epoch}, plan {plan:?}: {:?} {waits:?} {raft:?}", state.voter_sets())

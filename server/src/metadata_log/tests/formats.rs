@@ -5,10 +5,7 @@ use super::*;
 #[test]
 fn the_files_are_kept() {
     let (vfs, files) = directory();
-    let membership = types::Membership::new(
-        vec![[VoterId(1), VoterId(2)].into()],
-        std::collections::BTreeMap::from([1, 2].map(|id| (VoterId(id), openraft::EmptyNode {}))),
-    );
+    let membership = types::Membership::from(std::collections::BTreeSet::from([VoterId(1), VoterId(2)]));
     let voters = |log_id| types::StoredMembership::new(log_id, membership.clone());
     let position = Position { applied: Some(log_id(1, 2)), membership: voters(Some(log_id(0, 0))) };
     files.write_state(NodeId(2), &position, &seed(&[("eu", "a"), ("eu", "b")]), Level::ONE).unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::metadata_log::recovery::{Answer, Ballot, Permit, Recoveries, Recovery, Standing};
+use crate::metadata_log::recovery::{Answer, Permit, Recoveries, Recovery, Standing};
 
 const ALL: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -80,9 +80,9 @@ async fn a_restored_follower_elects_no_stale_voter_while_a_better_one_answers() 
     nodes.sites[0].start().await.unwrap();
     nodes.sites[1].start().await.unwrap();
     let stale = nodes.sites[2].start().await.unwrap();
-    stale.raft().unwrap().trigger().elect().await.unwrap();
+    stale.raft().unwrap().trigger().elect(false).await.unwrap();
     let vote = Vote::new(1_000, VoterId(3));
-    let request = openraft::raft::VoteRequest::new(vote, Some(log_id(1, 1)));
+    let request = openraft::raft::VoteRequest::<Types>::new(vote, Some(log_id(1, 1)));
     let answer = nodes.sites[1].log().handle(CallKind::RaftVote, request.encode()).await;
     assert!(matches!(answer, Err(CallError::Refused(_))), "{answer:?}");
     create(&nodes, 2, &["c", "d"]).await;
@@ -154,8 +154,46 @@ async fn a_restored_sole_voter_continues_from_the_state_of_the_other_nodes() {
     nodes.stop().await;
 }
 
+#[tokio::test]
+async fn a_voter_whose_log_was_purged_beyond_its_state_is_refilled() {
+    let nodes = Nodes::new(&["a", "b", "c"]);
+    nodes.start().await;
+    create(&nodes, 0, &["a", "b"]).await;
+    nodes.sites[2].crash(1).await;
+
+    let files = Files::open(Arc::new(nodes.sites[2].vfs.clone()), Path::new("data")).unwrap();
+    let (mut file, _) = LogFile::open(files).unwrap();
+    file.rewrite(&Logged { purged: Some(log_id(1_000, 1_000)), ..Logged::default() }).unwrap();
+
+    nodes.sites[2].start().await.unwrap();
+    create(&nodes, 2, &["c", "d"]).await;
+    all_have_everything(&nodes).await;
+    nodes.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_with_a_slow_start_does_not_depose_the_leader() {
+    let nodes = Nodes::new(&["a", "b", "c"]).apart(Duration::from_millis(10));
+    nodes.start().await;
+    create(&nodes, 0, &["a"]).await;
+    let first = leader(&nodes).await;
+    let term = || nodes.sites[first].log().raft().unwrap().metrics().borrow_watched().current_term;
+    let before = term();
+
+    let follower = (first + 1) % 3;
+    nodes.sites[follower].crash(1).await;
+    nodes.cut(follower);
+    nodes.sites[follower].start().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    nodes.heal();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+
+    assert_eq!(term(), before);
+    nodes.stop().await;
+}
+
 fn standing(term: u64, node: u32, index: u64) -> Standing {
-    let ballot = Ballot::new(term, VoterId(node));
+    let ballot = Ballot { term, node_id: VoterId(node) };
     Standing { ballot, last: Some(LogId::new(ballot, index)) }
 }
 

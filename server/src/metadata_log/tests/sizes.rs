@@ -1,5 +1,7 @@
 //! Messages of the log are bounded in bytes, and nodes that are far behind on large entries catch up.
 
+use openraft::async_runtime::WatchReceiver;
+
 use super::{
     DropKeyspace, ENTRY_BYTES_MAX, Entry, MetadataUpdate, Nodes, PATIENCE, keyspace, keyspaces, leader, propose,
 };
@@ -34,7 +36,7 @@ async fn nodes_that_missed_large_entries_catch_up_with_bounded_messages() {
     assert_eq!(keyspaces(&nodes.sites[3].log()), ["first", "last"]);
     // A voter pulls the state too, so only its log shows that Raft has delivered the entries.
     let mut metrics = voter.raft().unwrap().metrics();
-    let logged = metrics.wait_for(|now| now.last_log_index >= Some(last.epoch.index));
+    let logged = metrics.wait_until(|now| now.last_log_index >= Some(last.epoch.index));
     assert!(tokio::time::timeout(PATIENCE, logged).await.is_ok_and(|seen| seen.is_ok()));
     let largest = nodes.net.largest_request();
     assert!((ENTRY_BYTES_MAX / 2..ENTRY_BYTES_MAX).contains(&largest), "{largest}");

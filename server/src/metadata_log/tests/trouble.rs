@@ -59,11 +59,18 @@ async fn a_snapshot_that_cannot_be_taken_is_refused_and_the_voter_goes_on() {
     let own = log.raft().unwrap().get_snapshot().await.unwrap().unwrap();
     let foreign = Bytes::from(seed(&[("eu", "a"), ("eu", "b"), ("eu", "c")]).encode());
     for (state, reason) in [(foreign, "this node belongs to"), (Bytes::from_static(b"?"), "corrupt")] {
-        let snapshot = types::Snapshot { meta: own.meta.clone(), snapshot: Box::new(state) };
+        let snapshot = types::Snapshot { meta: own.meta.clone(), snapshot: state };
         let message = SnapshotMessage { vote: Vote::new_committed(1_000, VoterId(1)), snapshot };
         let answer = log.handle(CallKind::RaftSnapshot, message.encode()).await;
         assert!(matches!(&answer, Err(CallError::Refused(text)) if text.contains(reason)), "{answer:?}");
     }
+
+    let meta = types::SnapshotMeta { last_log_id: Some(log_id(1_001, 1_000)), ..own.meta };
+    let snapshot = types::Snapshot { meta, snapshot: own.snapshot };
+    let message = SnapshotMessage { vote: Vote::new_committed(1_000, VoterId(1)), snapshot };
+    let answer = log.handle(CallKind::RaftSnapshot, message.encode()).await;
+    assert!(matches!(&answer, Err(CallError::Refused(text)) if text.contains("its sender's vote")), "{answer:?}");
+
     let proposed = propose(&log, keyspace("after")).await;
     nodes.reach(proposed.epoch).await;
     nodes.stop().await;
