@@ -31,7 +31,7 @@ fn a_learner_gets_exactly_the_data_of_its_vnodes() {
         world.crash(SPARE);
         world.assert_filled(SPARE, &vnodes);
         let spare = world.node(SPARE);
-        assert!(spare.store.has_newest_sstable() || spare.files().is_empty() || world.state.level() < Level::NEWEST);
+        assert!(spare.store.has_newest_sstable() || spare.files().is_empty());
         assert!(world.node(SPARE).store.vnode_sizes().keys().all(|(_, vnode)| vnodes.contains(vnode)));
         assert!(world.answered_bytes(PIECE).keys().all(|node| *node == 1), "seed {seed}: not from its own zone");
         assert_eq!(world.node(1).sessions.count(), 0);

@@ -186,7 +186,7 @@ mod tests {
         let zone = Zone { region: "r".into(), name: "a".into() };
         let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
         let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
-        let first = birth_at(&birth, Level::THREE).unwrap();
+        let first = birth_at(&birth, Level::RELEASED).unwrap();
         after(&first, "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'any'")
     }
 
@@ -233,7 +233,7 @@ mod tests {
         let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
         let schema = "CREATE KEYSPACE far WITH replication = {'us': 1}; CREATE TABLE far.t (a int PRIMARY KEY); \
                       CREATE KEYSPACE near WITH replication = {'eu': 1}";
-        let state = &after(&birth_at(&birth, Level::FOUR).unwrap(), schema);
+        let state = &after(&birth_at(&birth, Level::RELEASED).unwrap(), schema);
         let is_alive = |node| node == NodeId(1);
         let held = BatchHold::default().held(state, is_alive, Instant(0));
         assert!(held.contains(&state.keyspace_named("near").unwrap().id));

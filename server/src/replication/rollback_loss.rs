@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Level, Loss, LossCause};
+use trefoil_meta::metadata::{ClusterState, Entry, HistoryChange, Loss, LossCause};
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
 use crate::clock;
@@ -37,10 +37,7 @@ pub(super) async fn record(log: &dyn MetadataLog, last_heard: Option<Stamp>) -> 
     let cause = LossCause::OldDirectory { node, last_heard };
     let loss = Loss { at, cause, keyspaces, is_accepted: false };
     tracing::error!("{}", describe(&loss, &state).unwrap_or_default());
-    if state.level() >= Level::FIVE {
-        let entry = Entry::History(HistoryChange::Lost { loss });
-        log.propose(entry, PROPOSE_TIMEOUT).await?;
-    }
+    log.propose(Entry::History(HistoryChange::Lost { loss }), PROPOSE_TIMEOUT).await?;
     Ok(())
 }
 

@@ -140,7 +140,6 @@ impl<'a> Duties<'a> {
         for node in ring.nodes().filter(|node| node.state == NodeState::Gone) {
             exchange.retire(node.id, Stamp(time.0.saturating_add(RETIREMENT_MARGIN_US)));
         }
-        exchange.list_retired_as_ranges();
 
         let mut kept_s: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
         for (_, stream) in self.state.change_streams() {

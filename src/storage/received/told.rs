@@ -10,8 +10,8 @@
 //! incarnation are below the reconciled watermark, replicas drop it from their sets. They do so at different times, and
 //! a set that dropped an incarnation must not look like one that missed it, so the watermark records what was dropped.
 //!
-//! From level 5 on, retired nodes whose incarnations are all dropped are listed as ranges of IDs instead. There are at
-//! most as many ranges as nodes that remain, plus one.
+//! Retired nodes whose incarnations are all dropped are listed as ranges of IDs instead. There are at most as many
+//! ranges as nodes that remain, plus one.
 //!
 //! **Invariant:** a set lists no incarnation below its own watermarks, so replicas with the same data have equal
 //! values.
@@ -92,7 +92,7 @@ impl Floors {
         self.raise(origin, below);
     }
 
-    /// Settles all incarnations of these origins. Needs cluster level 5.
+    /// Settles all incarnations of these origins.
     pub(crate) fn retire(&mut self, (first, last): Origins) {
         let start = self.retired.partition_point(|(_, end)| end.saturating_add(1) < first);
         let end = self.retired.partition_point(|(start, _)| *start <= last.saturating_add(1));

@@ -192,7 +192,7 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
     set.add(MutationName { origin: NodeId(9), incarnation: 5, sequence: 1 });
     own.exchange.own_changed(SLICE, &set, NOW);
     own.exchange.retire(NodeId(9), Stamp(100));
-    for (closed, floor) in [(99, 0), (100, 100)] {
+    for (closed, floor) in [(99, 0), (100, u64::MAX)] {
         own.exchange.publish(Stamp(closed));
         own.exchange.close(Stamp(closed));
         assert_eq!(own.exchange.raised()[0].1.floors.of(NodeId(9)), floor);

@@ -87,8 +87,6 @@ pub struct Exchange {
     latest: BTreeMap<NodeId, u64>,
     /// Nodes that have left the cluster permanently.
     retired: BTreeSet<NodeId>,
-    /// Whether incarnation watermarks may list retired nodes as ranges.
-    has_retired_ranges: bool,
     /// See [`Exchange::keep_incarnations`].
     incarnations_kept_s: BTreeMap<KeyspaceId, u32>,
     /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
@@ -191,7 +189,6 @@ impl Exchange {
             part_bytes: usize::MAX,
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
-            has_retired_ranges: false,
             incarnations_kept_s: BTreeMap::new(),
             separations: BTreeMap::new(),
             draining: Draining::default(),

@@ -78,11 +78,6 @@ impl Exchange {
         }
     }
 
-    /// From now on, retired nodes share their incarnation watermarks. Needs cluster level 5.
-    pub(crate) fn list_retired_as_ranges(&mut self) {
-        self.has_retired_ranges = true;
-    }
-
     /// In each of these keyspaces, keeps the mutation IDs of an incarnation listed for so many seconds after it has
     /// ended. Only they show that the cursor of a change stream has writes that a rollback of all nodes has lost.
     pub(crate) fn keep_incarnations(&mut self, kept_s: BTreeMap<KeyspaceId, u32>) {
@@ -91,7 +86,7 @@ impl Exchange {
 
     pub(super) fn retired_ranges(&self) -> Retired {
         let mut retired = Retired::default();
-        for node in self.retired.iter().filter(|_| self.has_retired_ranges) {
+        for node in &self.retired {
             retired.by = retired.by.max(self.incarnation_of(*node));
             match retired.ranges.last_mut() {
                 Some((_, last)) if *last + 1 == node.0 => *last = node.0,

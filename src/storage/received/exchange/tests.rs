@@ -268,7 +268,6 @@ fn reports_do_not_grow_with_the_nodes_that_have_retired() {
         let mut all = three();
         let names = set(&Vec::from_iter((4..4 + retired).map(|origin| (origin, 5, 1))));
         for exchange in &mut all {
-            exchange.list_retired_as_ranges();
             exchange.own_changed(SLICE, &names, START);
             (4..4 + retired).for_each(|node| exchange.retire(NodeId(node), Stamp(100)));
         }

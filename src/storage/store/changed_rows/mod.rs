@@ -1,5 +1,5 @@
 //! Records which rows have reached this replica since a repair job last proved their vnode, so that an incremental
-//! audit can compare just those. Level 6.
+//! audit can compare just those.
 //!
 //! ```text
 //!   a job begins to read a table ─► flush ─► mark = the number of the next key file

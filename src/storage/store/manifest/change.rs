@@ -16,10 +16,10 @@
 //!   0b quarantined      id 16 | vnodes | reason bytes    a listed file is out of service until it is removed
 //!   0c rebuilt          keyspace varint | vnode varint | position           ends that; earlier IDs are ignored
 //!   0d keyspace gone    keyspace varint                   after its tables; drops the state of its vnodes
-//!   0e foreign          keyspace varint | vnodes         level 2; replaces the previous list and drops their state
-//!   0f acquired         keyspace varint | vnode varint | placement varint   level 2; follows 0a for a new holder
+//!   0e foreign          keyspace varint | vnodes         replaces the previous list and drops their state
+//!   0f acquired         keyspace varint | vnode varint | placement varint   follows 0a for a new holder
 //!   81 table known     table (snapshot/manifest.rs)       replaces the previous one; removed with the table
-//!   82 loading         table 16 | 1 or 0                  level 4; whether a restore fills it; removed with the table
+//!   82 loading         table 16 | 1 or 0                  whether a restore fills it; removed with the table
 //! position segment varint | offset varint
 //! ```
 

@@ -1,4 +1,4 @@
-//! The manifest's record of which vnodes this store holds, for a ring that changes (cluster level 2).
+//! The manifest's record of which vnodes this store holds, for a ring that changes.
 //!
 //! ```text
 //!   foreign ──acquire──► withdrawn ──rebuilt──► in service

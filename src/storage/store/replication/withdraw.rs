@@ -4,7 +4,7 @@
 //! ```text
 //!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
 //!   clear ─► flush ─► snapshot (snapshots/rebuild.rs) ─► remove these vnodes from all SSTables    at each attempt
-//!   (the copied data arrives as new files, see refill.rs; at cluster level 1, through the commit log)
+//!   (the copied data arrives as new files, see refill.rs)
 //!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```
 //!

@@ -107,7 +107,7 @@ impl TableLifecycle<'_> {
     }
 
     /// Records which tables are loading, so that the snapshot of a removed one is marked as partial even after a
-    /// restart. Call it after [`TableLifecycle::set_tables`], and only from cluster level 4.
+    /// restart. Call it after [`TableLifecycle::set_tables`].
     pub fn record_loading_tables(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut changes = Vec::new();
