@@ -136,7 +136,7 @@ async fn an_address_cannot_change_at_level_1() {
         vec![Member { zone: site.config.zone.clone(), peer_address: "old:1".into(), client_address: "old:2".into() }];
     let birth = Birth { cluster: Uuid::new_v4(), name: "demo".into(), vnode_bits: site.config.vnode_bits, members };
     let files = Files::open(Arc::new(site.vfs.clone()), std::path::Path::new("data")).unwrap();
-    files.begin(NodeId(1), &trefoil_meta::metadata::birth(&birth).unwrap()).unwrap();
+    files.begin(NodeId(1), &trefoil_meta::metadata::birth_at(&birth, Level::ONE).unwrap()).unwrap();
     drop(files);
     for expected in ["its peer address was old:1", "its client address was old:2"] {
         let text = refusal(site).await;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use openraft::async_runtime::WatchReceiver;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, ReadPolicy, StorageError};
-use trefoil_meta::metadata::{Birth, Member, Reason, Voters, birth};
+use trefoil_meta::metadata::{Birth, Level, Member, Reason, Voters, birth_at};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::frame::put_frame;
 use trefoil_model::{DropKeyspace, VnodeBits};
@@ -213,7 +213,8 @@ fn seed(zones: &[(&str, &str)]) -> ClusterState {
         client_address: format!("client{number}"),
     });
     let vnode_bits = VnodeBits::new(2).unwrap();
-    birth(&Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members: members.collect() }).unwrap()
+    let seed = Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members: members.collect() };
+    birth_at(&seed, Level::ONE).unwrap()
 }
 
 #[test]

@@ -134,7 +134,7 @@ mod tests {
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
     use prost::Message;
-    use trefoil_meta::metadata::{Birth, Entry, Epoch, Member, apply, birth};
+    use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
     use trefoil_proto::v1;
@@ -180,7 +180,7 @@ mod tests {
             if_not_exists: false,
         };
         let epoch = Epoch { generation: 0, index: 2 };
-        let (state, verdict) = apply(&birth(&seed).unwrap(), epoch, &Entry::from(keyspace));
+        let (state, verdict) = apply(&birth_at(&seed, Level::ONE).unwrap(), epoch, &Entry::from(keyspace));
         verdict.unwrap();
         state
     }

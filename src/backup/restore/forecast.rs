@@ -109,7 +109,7 @@ impl Forecast {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Member, birth};
+    use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
     use trefoil_meta::ring::Zone;
     use uuid::Uuid;
 
@@ -123,7 +123,8 @@ mod tests {
             client_address: format!("n{node}:9440"),
         };
         let (bits, members) = (VnodeBits::new(1).unwrap(), (0..nodes).map(member).collect());
-        let state = birth(&Birth { cluster: Uuid::from_u128(1), name: "a".to_owned(), vnode_bits: bits, members });
+        let seed = Birth { cluster: Uuid::from_u128(1), name: "a".to_owned(), vnode_bits: bits, members };
+        let state = birth_at(&seed, Level::ONE);
         let sources = [7, 8].map(|node| BTreeSet::from([NodeId(node)]));
         let size = LogSize { chunks: 32, records: 1_000, bytes: 500_000_000 };
         let logs = BTreeMap::from([7, 8, 9].map(|node| (NodeId(node), size)));

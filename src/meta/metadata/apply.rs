@@ -35,11 +35,6 @@ pub enum Applied {
 /// The result of applying an entry.
 pub type Verdict = Result<Applied, Refusal>;
 
-/// The first state of a cluster at level 1, before any entry.
-pub fn birth(birth: &Birth) -> Result<ClusterState, Refusal> {
-    birth_at(birth, Level::ONE)
-}
-
 /// The first state of a cluster at `level`, before any entry.
 pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
     validate::birth(birth)?;

@@ -75,7 +75,7 @@ mod topology;
 mod transition;
 mod validate;
 
-pub use apply::{Applied, Verdict, apply, birth, birth_at};
+pub use apply::{Applied, Verdict, apply, birth_at};
 #[cfg(test)]
 pub(crate) use change_streams::REREAD;
 pub use change_streams::{ChangeStream, Resets};

@@ -89,7 +89,7 @@ fn create_table(id: u128, table: CreateTable) -> Entry {
 
 /// A state with keyspace `ks` and table `ks.t`, and the index that comes next.
 fn with_table() -> ClusterState {
-    let state = birth(&seed()).unwrap();
+    let state = birth_at(&seed(), Level::ONE).unwrap();
     let (state, verdict) = apply(&state, at(2), &create_keyspace("ks", &[("eu", 3)]));
     assert_eq!(verdict, Ok(Applied::Changed));
     let (state, verdict) = apply(&state, at(3), &create_table(1, simple_table("ks", "t")));
@@ -238,7 +238,7 @@ proptest! {
         entries in vec(any_entry(), 0..60),
         token in any::<i64>(),
     ) {
-        let mut state = birth(&seed()).unwrap();
+        let mut state = birth_at(&seed(), Level::ONE).unwrap();
         for (entry, index) in entries.iter().zip(2..) {
             let bytes = entry.encode();
             prop_assert_eq!(&Entry::decode(bytes.into()).unwrap(), entry);
@@ -292,7 +292,7 @@ proptest! {
 
 #[test]
 fn a_cluster_is_born_with_its_nodes_numbered_in_order() {
-    let state = birth(&seed()).unwrap();
+    let state = birth_at(&seed(), Level::ONE).unwrap();
     let ids: Vec<u32> = state.ring().nodes().map(|node| node.id.0).collect();
     assert_eq!(ids, [1, 2, 3, 4, 5]);
     assert_eq!(state.ring().zones_in("eu"), 3);
@@ -304,7 +304,7 @@ fn contradicting_members_make_no_cluster() {
     let reason = |change: fn(&mut Birth)| {
         let mut seed = seed();
         change(&mut seed);
-        birth(&seed).unwrap_err().reason
+        birth_at(&seed, Level::ONE).unwrap_err().reason
     };
     assert_eq!(reason(|seed| seed.members.clear()), Reason::BadMembers);
     assert_eq!(reason(|seed| seed.members[1].peer_address = "10.0.0.1:9441".into()), Reason::BadMembers);
@@ -413,7 +413,7 @@ fn a_state_whose_invariants_are_broken_is_corrupt() {
 
 #[test]
 fn what_a_node_withdraws_gets_the_next_number_once() {
-    let state = birth(&seed()).unwrap();
+    let state = birth_at(&seed(), Level::ONE).unwrap();
     let of = NodeId(1);
     let entry = Entry::Withdrawn { node: of, vnodes: (0..4).map(|vnode| (Vnode(vnode), 1)).collect() };
     let (next, verdict) = apply(&state, at(1), &entry);

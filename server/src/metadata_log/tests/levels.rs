@@ -1,8 +1,6 @@
 //! A cluster at level 1: entries above the level stay out of the log, and a pinned directory stays pinned.
 
 use prost::Message;
-use trefoil_meta::metadata::{RestoreBegun, RestoredTable};
-use trefoil_model::{Column, ColumnId, ColumnKind, KeyspaceId, Table, TableId, TableOptions, Type};
 use trefoil_proto::v1::PinLevelCall;
 
 use super::*;
@@ -20,7 +18,8 @@ async fn level_one() -> Nodes {
         client_address: config.client_address.clone(),
     };
     let (members, vnode_bits) = (nodes.sites.iter().map(member).collect(), nodes.sites[0].config.vnode_bits);
-    let state = birth(&Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members }).unwrap();
+    let state =
+        birth_at(&Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members }, Level::ONE).unwrap();
     for (site, id) in nodes.sites.iter().zip(1..) {
         Files::open(Arc::new(site.vfs.clone()), Path::new("data")).unwrap().begin(NodeId(id), &state).unwrap();
     }
@@ -32,31 +31,11 @@ async fn pin(log: &RaftLog, level: u32) -> Result<Bytes, CallError> {
     log.handle(CallKind::PinLevel, PinLevelCall { level }.encode_to_vec().into()).await
 }
 
-fn restore() -> RestoreBegun {
-    let key = Column { id: ColumnId(1), name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey };
-    let table = Table {
-        id: TableId(Uuid::from_u128(2)),
-        keyspace: KeyspaceId(0),
-        name: "t".into(),
-        version: 1,
-        columns: vec![key],
-        options: TableOptions::default(),
-    };
-    RestoreBegun {
-        restore: Uuid::from_u128(3),
-        plan: Bytes::new(),
-        keyspaces: vec![("app".into(), [("eu".to_owned(), 3)].into())],
-        types: Vec::new(),
-        tables: vec![RestoredTable { keyspace: "app".into(), table, next_column: 2 }],
-    }
-}
-
 #[tokio::test]
 async fn proposer_and_leader_each_keep_an_entry_above_the_level_out_of_the_log() {
     let nodes = level_one().await;
     let follower = nodes.sites[3].log();
-    nodes.reach(propose(&follower, Entry::from(restore())).await.epoch).await;
-    let entry = Entry::task_restored(restore().restore, NodeId(1));
+    let entry = keyspace("too_early");
     // Cut off, it has no leader that could refuse for it.
     nodes.cut(3);
     let refused = follower.propose(entry.clone(), WAIT).await;
@@ -73,7 +52,7 @@ async fn proposer_and_leader_each_keep_an_entry_above_the_level_out_of_the_log()
     assert_eq!(verdict.unwrap_err().reason, Reason::Level);
     let is_logged = |site: &Site| contents(&site.vfs, "log").windows(bytes.len()).any(|found| found == bytes);
     assert!(!nodes.sites[..3].iter().any(is_logged));
-    propose(&follower, Entry::LevelRaised(Level::TWO)).await;
+    nodes.reach(propose(&follower, Entry::LevelRaised(Level::RELEASED)).await.epoch).await;
     assert_eq!(propose(&follower, entry).await.applied, Applied::Changed);
     assert!(nodes.sites[..3].iter().any(is_logged));
     nodes.stop().await;
@@ -88,10 +67,10 @@ async fn a_pin_survives_later_entries_and_power_loss_until_the_level_is_raised()
     for at in [1, 3, 3] {
         pin(&nodes.sites[at].log(), 2).await.unwrap();
     }
-    for name in ["first", "second"] {
+    for node in [1, 2] {
         nodes.stop().await;
         nodes.start().await;
-        nodes.reach(propose(&nodes.sites[0].log(), keyspace(name)).await.epoch).await;
+        nodes.reach(propose(&nodes.sites[0].log(), Entry::NodeStarted(NodeId(node))).await.epoch).await;
         assert_eq!(versions(), [1, 2, 1, 2]);
     }
     let pinned = || nodes.sites.iter().map(|site| site.log().pinned_level().0).collect::<Vec<_>>();

@@ -20,7 +20,7 @@ fn task(node: u32) -> Entry {
 
 /// A restore into a keyspace with these copies, once these nodes have loaded.
 fn loaded(replication: &[(&str, u32)], by: &[u32]) -> ClusterState {
-    let state = after(&birth(&seed()).unwrap(), 1, &create_keyspace("old", replication));
+    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", replication));
     let state = after(&state, 2, &Entry::from(begun()));
     by.iter().fold(state, |state, node| after(&state, 2 + u64::from(*node), &task(*node)))
 }

@@ -14,7 +14,10 @@ fn state(keyspace: &str, fields: &[(&str, Type)]) -> ClusterState {
     let outer = UserType { fields: vec![pairs], ..UserType::named(keyspace, "outer") };
     let create = |definition| Entry::CreateType(CreateType { definition, if_not_exists: false });
     let entries = [create_keyspace(keyspace, &[]), create(pair), create(outer)];
-    entries.iter().zip(1..).fold(birth(&seed()).unwrap(), |state, (entry, index)| after(&state, index, entry))
+    entries
+        .iter()
+        .zip(1..)
+        .fold(birth_at(&seed(), Level::ONE).unwrap(), |state, (entry, index)| after(&state, index, entry))
 }
 
 /// The outcome for a backup with `ks.pair (a int, b int)`.

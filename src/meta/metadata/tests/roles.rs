@@ -139,7 +139,7 @@ fn wrong_changes_are_refused_whole() {
         assert_eq!(verdict.map_err(|refusal| refusal.reason), Err(reason), "{entry:?}");
         assert_eq!(next, state);
     }
-    let at_level_one = apply(&birth(&seed()).unwrap(), at(1), &create("app")).1;
+    let at_level_one = apply(&birth_at(&seed(), Level::ONE).unwrap(), at(1), &create("app")).1;
     assert_eq!(at_level_one.unwrap_err().reason, Reason::Level);
 }
 

@@ -417,7 +417,7 @@ fn with_more_nodes(region: &str) -> ClusterState {
     };
     let members = (0..6).map(member).collect();
     let vnode_bits = VnodeBits::new(3).unwrap();
-    let born = birth(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }).unwrap();
+    let born = birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
 
     let replication = BTreeMap::from([("eu".to_owned(), 3), (region.to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };

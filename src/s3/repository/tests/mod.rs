@@ -42,7 +42,7 @@ use trefoil_backup::objects::{
     StoredFile, layout,
 };
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, RestoredTable, apply, birth, encode_table,
+    Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, birth_at, encode_table,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
@@ -92,7 +92,8 @@ fn state() -> ClusterState {
     };
     let members = ["a", "b", "c"].map(member).into();
     let vnode_bits = VnodeBits::new(3).unwrap();
-    let state = birth(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }).unwrap();
+    let state =
+        birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
     let (state, verdict) = apply(&state, Epoch { generation: 0, index: 2 }, &Entry::from(keyspace));

@@ -68,7 +68,7 @@ fn born(cluster: Uuid, zones: &[&str]) -> ClusterState {
         client_address: format!("n{number}:9440"),
     };
     let (members, vnode_bits) = (zones.iter().enumerate().map(member).collect(), VnodeBits::new(4).unwrap());
-    let state = birth(&Birth { cluster, name: "later".to_owned(), vnode_bits, members }).unwrap();
+    let state = birth_at(&Birth { cluster, name: "later".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
     after(&after(&state, Entry::from(keyspace)), Entry::LevelRaised(Level::THREE))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil_backup::objects::{Listed, ListedPart, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Member, apply, birth};
+use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
@@ -48,7 +48,8 @@ impl Shape {
             })
         });
         let vnode_bits = VnodeBits::new(self.vnode_bits).unwrap();
-        let state = birth(&Birth { cluster, name: "demo".into(), vnode_bits, members: members.collect() }).unwrap();
+        let seed = Birth { cluster, name: "demo".into(), vnode_bits, members: members.collect() };
+        let state = birth_at(&seed, Level::ONE).unwrap();
         let entry = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
         changed(&state, &Entry::from(entry))
     }
