@@ -64,14 +64,11 @@ use super::statements::PreparedCache;
 use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::Lane;
-
 use crate::features::diagnosis::grpc::{history, tables, top, traces, workload};
 use crate::features::restore::grpc::{instant_restore, partition_rewind, restore, revert, rewind, undo};
-use crate::features::ring::grpc::region_salvage;
-use crate::features::ring::grpc::ring;
+use crate::features::ring::grpc::{region_salvage, ring};
 use crate::features::security::grpc::{certificates, join, roles};
-use crate::features::{backup, drill, events};
-use crate::features::{clock, limits, repair, routing, schema, settings, status, upgrade};
+use crate::features::{backup, clock, drill, events, limits, repair, routing, schema, settings, status, upgrade};
 use data::cql;
 pub(crate) use health::HealthService;
 pub use middleware::methods::request_memory;

@@ -21,7 +21,7 @@ use trefoil_proto::v1;
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::features::changes;
+use crate::features::changes::pull;
 use crate::memory::{ChangeCharge, ChangeMemory};
 use crate::runtime::erased;
 
@@ -274,7 +274,7 @@ impl Feed {
                 let memory = self.memory.clone();
                 let timeout = if pull.sets_only { SETS_TIMEOUT } else { PULL_TIMEOUT };
                 Box::pin(async move {
-                    let mut result = changes::pull::pull(&cluster, ticket.node, pull, timeout).await;
+                    let mut result = pull::pull(&cluster, ticket.node, pull, timeout).await;
                     let charge = result.as_mut().ok().map(|pulled| intake::admit(&memory, pulled));
                     Outcome::Pulled { ticket, result, charge }
                 })
