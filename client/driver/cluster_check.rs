@@ -18,7 +18,7 @@ pub(crate) async fn confirm(channel: &Channel, response: &MetadataMap, cluster: 
         return Ok(());
     }
 
-    // Nodes before 0.1.2 accept a call that is meant for another cluster.
+    // A proxy may have dropped the header of the request, so that the node could not check it.
     let topology = identify(channel).await?;
     if topology.cluster_id == cluster { Ok(()) } else { Err(Broken::Transient(OTHER_CLUSTER.to_owned())) }
 }

@@ -24,6 +24,15 @@ pub enum Error {
         reason: String,
     },
 
+    /// The endpoints are ports of another protocol, such as a node's CQL or HTTP port. No request was sent.
+    #[error("cannot reach any node (tried {tried}): {reason}")]
+    WrongPort {
+        /// The last address that was tried.
+        tried: String,
+        /// What listens there.
+        reason: String,
+    },
+
     /// The client found the request invalid, for example because of an unknown column. Nothing was sent.
     #[error(transparent)]
     Invalid(#[from] InvalidDetail),
@@ -82,6 +91,7 @@ impl Error {
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Unreachable { .. }
+            | Error::WrongPort { .. }
             | Error::Invalid(_)
             | Error::Overloaded { .. }
             | Error::Tls { .. }
@@ -93,7 +103,7 @@ impl Error {
     /// The gRPC status code of the error.
     pub fn code(&self) -> Code {
         match self {
-            Error::Unreachable { .. } => Code::Unavailable,
+            Error::Unreachable { .. } | Error::WrongPort { .. } => Code::Unavailable,
             Error::Invalid(_) | Error::Tls { .. } | Error::Column { .. } => Code::InvalidArgument,
             Error::Refused { error, .. } => error.status_code(),
             Error::NoAnswer { .. } => Code::DeadlineExceeded,
@@ -149,7 +159,7 @@ impl Error {
             Error::Invalid(invalid) => {
                 Error::Refused { error: Box::new(v1::Error::invalid(invalid)), outcome, attempts: 1 }
             }
-            other @ (Error::Overloaded { .. } | Error::Tls { .. } | Error::Column { .. }) => {
+            other @ (Error::WrongPort { .. } | Error::Overloaded { .. } | Error::Tls { .. } | Error::Column { .. }) => {
                 Error::NoAnswer { outcome, waited: Duration::ZERO, attempts: 1, reason: other.to_string() }
             }
         }

@@ -35,7 +35,12 @@ pub use admin::general::{Schema, SnapshotOf};
 pub use client::{Client, ClientBuilder};
 pub use coordinator::with_coordinator;
 pub use error::{Error, Result};
+/// The version of `jiff` whose types convert to column values.
+#[cfg(feature = "jiff")]
+pub use jiff;
 pub use metrics::Metrics;
+/// The integers of [`Value::VarInt`] and [`Value::Decimal`].
+pub use num_bigint::BigInt;
 pub use query::{BatchKind, IntoValues, Prepared, Query, QueryPage, QueryPages, ResultKind};
 pub use request::condition::{Condition, Subject};
 pub use request::conditional::{ConditionalResult, ConditionalWrite};
@@ -61,4 +66,5 @@ pub use trefoil_proto::v1::{
 };
 pub use value::{FromValue, IntoValue};
 
-// The command line belongs to the binary, which a fuzz target cannot link.
+/// The `tracing` target of the client's events: the crate's name as applications know it.
+const LOG_TARGET: &str = "trefoil_client";

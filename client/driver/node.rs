@@ -160,10 +160,10 @@ async fn stay_connected(
                 let reason = read_answers(&pipe, answers).await;
                 state.up.store(None);
                 pipe.close(&reason);
-                tracing::debug!(%address, reason, "connection ended");
+                tracing::debug!(target: crate::LOG_TARGET, %address, reason, "connection ended");
             }
             Err(broken) => {
-                tracing::debug!(%address, reason = broken.reason(), "cannot connect");
+                tracing::debug!(target: crate::LOG_TARGET, %address, reason = broken.reason(), "cannot connect");
                 state.failure.store(Some(Arc::new(broken.reason().to_owned())));
             }
         }

@@ -63,7 +63,7 @@ pub(crate) struct Headers {
 pub(crate) enum Broken {
     /// The connection may work later.
     Transient(String),
-    /// One side rejected the other's certificate, or the password would have travelled unencrypted.
+    /// The sides disagree on TLS or its certificates, or the password would have travelled unencrypted.
     Untrusted(String),
     /// The port speaks another protocol.
     WrongPort(String),
@@ -204,9 +204,8 @@ impl Broken {
     pub(crate) fn rejection(&self, address: &str) -> Option<Error> {
         match self {
             Broken::Transient(_) => None,
-            Broken::Untrusted(reason) | Broken::WrongPort(reason) => {
-                Some(Error::Unreachable { tried: address.to_owned(), reason: reason.clone() })
-            }
+            Broken::Untrusted(reason) => Some(Error::Unreachable { tried: address.to_owned(), reason: reason.clone() }),
+            Broken::WrongPort(reason) => Some(Error::WrongPort { tried: address.to_owned(), reason: reason.clone() }),
             Broken::Denied(status) => Some(Error::from_status(status)),
         }
     }

@@ -19,19 +19,18 @@ use tonic::transport::Uri;
 use tonic::{Code, Status};
 
 use crate::tls::Tls;
-use crate::transport::{CONNECT_TIMEOUT, connect_tls, host};
+use crate::transport::{Broken, CONNECT_TIMEOUT, connect_tls, host};
 
 /// The HTTP/2 preface and an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-
-const USE_GRPC_PORT: &str = "use a node's gRPC port (its client_address, 9440 by default)";
 
 /// The first bytes of an answer, which in a CQL frame end with its opcode.
 type Prefix = [u8; 5];
 
 /// Explains the failure of a first call, if its cause is the port. It may connect again, but sends no password.
-pub(crate) async fn diagnose(address: &str, tls: Option<&Tls>, status: &Status) -> Option<String> {
+pub(crate) async fn diagnose(address: &str, tls: Option<&Tls>, status: &Status) -> Option<Broken> {
     if status.code() == Code::Unimplemented {
+        // tonic keeps the HTTP status only in its message.
         let is_http = status.message().contains("HTTP status code 404");
         return Some(advice(if is_http { "an HTTP port" } else { "a peer port or another gRPC service" }));
     }
@@ -43,7 +42,7 @@ pub(crate) async fn diagnose(address: &str, tls: Option<&Tls>, status: &Status) 
     timeout(CONNECT_TIMEOUT, probe(&uri, tls)).await.ok().flatten()
 }
 
-async fn probe(uri: &Uri, tls: Option<&Tls>) -> Option<String> {
+async fn probe(uri: &Uri, tls: Option<&Tls>) -> Option<Broken> {
     let Ok(prefix) = first_bytes(uri, tls).await else {
         // The gRPC port also closes the connection of a revoked certificate, but it accepts clients without one.
         let anonymous = tls?.without_identity()?;
@@ -56,21 +55,13 @@ async fn probe(uri: &Uri, tls: Option<&Tls>) -> Option<String> {
     match prefix {
         [b'H', b'T', b'T', b'P', b'/'] => Some(advice("an HTTP port")),
         [0x83..=0x85, _, _, _, 0] => Some(advice("a CQL port, for Cassandra drivers")),
-        [0x15, 0x03, ..] => Some("the port requires TLS".to_owned()),
+        [0x15, 0x03, ..] => Some(Broken::Untrusted("the port requires TLS".to_owned())),
         _ => None,
     }
 }
 
-fn advice(kind: &str) -> String {
-    format!("this is {kind}; {USE_GRPC_PORT}")
-}
-
-impl crate::error::Error {
-    /// Whether an endpoint is the port of another protocol. This inspects the message, because the released variant has
-    /// no field for it.
-    pub fn is_wrong_port(&self) -> bool {
-        matches!(self, Self::Unreachable { reason, .. } if reason.contains(USE_GRPC_PORT))
-    }
+fn advice(kind: &str) -> Broken {
+    Broken::WrongPort(format!("this is {kind}; use a node's gRPC port (its client_address, 9440 by default)"))
 }
 
 async fn first_bytes(uri: &Uri, tls: Option<&Tls>) -> io::Result<Prefix> {

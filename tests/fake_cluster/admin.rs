@@ -69,7 +69,7 @@ impl v1::cluster_server::Cluster for Node {
             answered_by: 1,
             epoch: Some(v1::Epoch { generation: 0, index: 1 }),
             metadata_leader: 1,
-            level: 2,
+            level: 7,
             voters: vec![1],
             region_lag: Vec::new(),
             verifications: Vec::new(),

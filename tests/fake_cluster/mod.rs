@@ -5,6 +5,7 @@
 #![allow(clippy::result_large_err, reason = "the services return the error types of the protocol")]
 
 mod admin;
+mod cql;
 mod store;
 
 use std::collections::VecDeque;
@@ -143,6 +144,7 @@ impl Node {
             .add_service(v1::data_server::DataServer::new(self.clone()))
             .add_service(v1::changes_server::ChangesServer::new(self.clone()))
             .add_service(v1::cluster_server::ClusterServer::new(self.clone()))
+            .add_service(v1::cql_server::CqlServer::new(self.clone()))
             .add_service(v1::schema_server::SchemaServer::new(self));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     }

@@ -9,7 +9,6 @@ mod regions;
 mod replication;
 
 use serde_json::{Value as Json, json};
-use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::{
     Alarm, ArchiveStanding, Epoch, Membership, NodeStatus, PeerView, QuarantinedFile, StatusResponse, SuspendedTable,
 };
@@ -94,9 +93,9 @@ impl Status {
 
 /// A reminder while a node supports a higher level than the cluster's.
 fn unfinished(status: &StatusResponse) -> Option<String> {
-    let level = Level::announced(status.level);
+    let level = status.level;
     let mut reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
-    let is_unfinished = reports.any(|report| Level(report.level_max) > level);
+    let is_unfinished = reports.any(|report| report.level_max > level);
     is_unfinished.then(|| format!("an upgrade from cluster level {level} is unfinished; see `trefoil upgrade status`"))
 }
 
@@ -107,7 +106,7 @@ fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
         cluster_id(&status.cluster_id),
         epoch(status.epoch.as_ref()),
         if status.metadata_leader == 0 { "none".to_owned() } else { format!("node {}", status.metadata_leader) },
-        Level::announced(status.level),
+        status.level,
         status.answered_by,
     ))?;
 
@@ -179,7 +178,7 @@ fn cells(status: &NodeStatus, is_switched_off: bool) -> Vec<String> {
         bytes(report.hint_bytes),
         report.requests_in_flight.to_string(),
         if report.commit.is_empty() { "-".to_owned() } else { report.commit.clone() },
-        Level::announced(report.level_max).to_string(),
+        report.level_max.to_string(),
     ]);
     cells
 }
@@ -360,7 +359,7 @@ pub fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "voters": status.voters,
         "local_region": local_region,
         "region_lag": status.region_lag.iter().map(regions::lag_json).collect::<Vec<_>>(),
-        "level": Level::announced(status.level).0,
+        "level": status.level,
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
         "ring": status.ring.as_ref().map(ring::report::status_json),
         "tables": verifications::as_json(&status.verifications),
@@ -376,7 +375,7 @@ fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
         json!({
             "version": report.version,
             "commit": (!report.commit.is_empty()).then_some(&report.commit),
-            "level_max": Level::announced(report.level_max).0,
+            "level_max": report.level_max,
             "epoch": epoch_json(report.epoch.as_ref()),
             "uptime_s": report.uptime_s,
             "voter": report.voter,
@@ -417,7 +416,7 @@ fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
     json
 }
 
-/// A node's membership in the ring. Nodes of the first release do not report it, and all of them serve.
+/// A node's membership in the ring.
 fn membership(status: &StatusResponse, node: u32) -> Membership {
     status.membership.get(&node).map_or(Membership::Serving, |number| Membership::try_from(*number).unwrap_or_default())
 }

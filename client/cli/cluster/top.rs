@@ -93,7 +93,7 @@ impl Top {
         }
 
         let top = client.top(TopRequest { duration_ms: self.duration, limit: self.limit, nodes: self.node }).await?;
-        // A node of an older release lacks this call. Its failure must not discard the sample.
+        // A failure of this call must not discard the sample.
         let ranked = client.rank_statements(selection).await.map_err(|error| error.to_string());
         let sampled = asked::require_any(&top.nodes);
 

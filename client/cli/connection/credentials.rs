@@ -88,9 +88,8 @@ impl Credentials {
     /// Adds the option that most likely helps to an error from connecting.
     pub fn explain(&self, error: trefoil_driver::Error) -> Error {
         use trefoil_driver::Error::Unreachable;
-        let tls_may_help = self.tls_dir.is_none() && !error.is_wrong_port();
         Error::Client(match error {
-            Unreachable { tried, reason } if tls_may_help => {
+            Unreachable { tried, reason } if self.tls_dir.is_none() => {
                 Unreachable { tried, reason: format!("{reason}; if the cluster uses TLS, pass --tls-dir") }
             }
             other => other,

@@ -8,14 +8,12 @@ use tonic::{Code, Request};
 use trefoil_proto::v1::restore_client::RestoreClient;
 use trefoil_proto::v1::ring_client::RingClient;
 use trefoil_proto::v1::{
-    AbortRingRequest, ApplySchemaRequest, ApplySchemaResponse, RestoreStatusRequest, RestoreStatusResponse, RingMember,
-    RingStatus, RingStatusRequest,
+    ApplySchemaRequest, ApplySchemaResponse, RestoreStatusRequest, RestoreStatusResponse, RingMember, RingStatus,
 };
 use trefoil_proto::{LATEST_HEADER, MESSAGE_BYTES_MAX};
 use uuid::Uuid;
 
-use crate::admin::general::{CALL_TIMEOUT, Schema, apply_script, describe, request};
-use crate::admin::ring::answer;
+use crate::admin::general::{CALL_TIMEOUT, Schema, answer, apply_script, describe, request};
 use crate::client::Client;
 use crate::error::Result;
 use crate::transport::Channel;
@@ -35,12 +33,6 @@ impl Client {
     /// Like [`Client::ring_status`], but from current metadata.
     pub async fn latest_ring_status(&self) -> Result<RingStatus> {
         self.ask_current_node(|channel, asked| async { answer(RingClient::new(channel).status(asked).await) }).await
-    }
-
-    /// Like [`Client::latest_ring_status`], but also current on older releases, which ignore the request header. It
-    /// needs the right to abort a plan.
-    pub async fn ring_status_for_abort(&self) -> Result<RingStatus> {
-        self.ask_current_node(status_for_abort).await
     }
 
     /// Like [`Client::nodes`], but from current metadata.
@@ -80,20 +72,5 @@ impl Client {
             }
         }
         Err(first_error.unwrap_or_else(|| self.shared.unreachable()))
-    }
-}
-
-async fn status_for_abort(channel: Channel, asked: Request<RingStatusRequest>) -> Result<RingStatus> {
-    let mut service = RingClient::new(channel);
-    let status = answer(service.status(asked).await)?;
-    if status.running.is_some() {
-        return Ok(status);
-    }
-
-    // No plan has the empty ID, so this aborts nothing, but a node of an older release brings its metadata up to date
-    // before it refuses. Below cluster level 2 there are no plans.
-    match answer(service.abort(request(AbortRingRequest::default())).await) {
-        Err(error) if !matches!(error.code(), Code::NotFound | Code::FailedPrecondition) => Err(error),
-        _ => answer(service.status(request(RingStatusRequest {})).await),
     }
 }

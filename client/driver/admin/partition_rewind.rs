@@ -2,7 +2,7 @@
 
 use futures_util::{Stream, TryStreamExt, stream};
 use tokio::sync::mpsc;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::partition_rewind_client::PartitionRewindClient;
 use trefoil_proto::v1::region_salvage_client::RegionSalvageClient;
@@ -32,7 +32,7 @@ impl Client {
             drop(sender.send(PartitionRewindRequest { confirms: true, ..request }));
             service.run(messages(receiver)).await
         };
-        confirming(response, "rewind partitions", sender, |update| update.confirm)
+        confirming(response, sender, |update| update.confirm)
     }
 
     /// Like `rewind_partitions`, but for a revert.
@@ -49,7 +49,7 @@ impl Client {
             drop(sender.send(request));
             service.run(messages(receiver)).await
         };
-        confirming(response, "revert writes", sender, |update| update.confirm)
+        confirming(response, sender, |update| update.confirm)
     }
 
     /// Streams the progress of one node's part in the salvage of a region. The client must have that coordinator.
@@ -58,25 +58,17 @@ impl Client {
         request: RegionSalvageRequest,
     ) -> Result<impl Stream<Item = Result<RegionSalvageProgress>> + Unpin + use<>> {
         let response = RegionSalvageClient::new(self.any_channel().await?).run(request).await;
-        confirming(response, "salvage a region", mpsc::unbounded_channel::<()>().0, |_| false)
+        confirming(response, mpsc::unbounded_channel::<()>().0, |_| false)
     }
 }
 
-/// Returns the updates of a call, and sends an empty request to confirm each update for which `asks` is true. `what`
-/// names the action in the error for a node that is too old.
+/// Returns the updates of a call, and sends an empty request to confirm each update for which `asks` is true.
 fn confirming<R: Default, P>(
     response: std::result::Result<Response<Streaming<P>>, Status>,
-    what: &str,
     sender: mpsc::UnboundedSender<R>,
     asks: fn(&P) -> bool,
 ) -> Result<impl Stream<Item = Result<P>> + Unpin + use<R, P>> {
-    let updates = response.map_err(|status| match status.code() {
-        Code::Unimplemented => Error::from_status(&Status::failed_precondition(format!(
-            "the node is too old to {what}; upgrade all nodes"
-        ))),
-        _ => Error::from_status(&status),
-    })?;
-
+    let updates = response.map_err(|status| Error::from_status(&status))?;
     let confirm = move |update: P| {
         if asks(&update) {
             // If the call has failed, its next item says so.

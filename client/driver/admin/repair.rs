@@ -1,14 +1,14 @@
 //! Calls that start, observe and control repair jobs.
 
 use futures_util::{Stream, TryStreamExt};
-use tonic::{Code, Request, Response, Status};
+use tonic::Request;
 use trefoil_proto::v1::repair_client::RepairClient;
 use trefoil_proto::v1::{
     GetRepairScheduleRequest, ListRepairsRequest, RepairJob, RepairRef, RepairSchedule, SetRepairScheduleRequest,
     StartRepairRequest, StartRepairResponse,
 };
 
-use crate::admin::general::request;
+use crate::admin::general::{answer, request};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::transport::Channel;
@@ -58,36 +58,12 @@ impl Client {
         answer(self.repairs().await?.get_schedule(request(GetRepairScheduleRequest {})).await)
     }
 
-    /// Changes the schedule of the nightly repair job, and returns the result. `window_s` needs cluster level 3, and
-    /// `incremental` level 6.
+    /// Changes the schedule of the nightly repair job, and returns the result.
     pub async fn set_repair_schedule(&self, changes: SetRepairScheduleRequest) -> Result<RepairSchedule> {
-        let schedule = answer(self.repairs().await?.set_schedule(request(changes)).await)?;
-
-        // A node of an earlier release ignores these fields.
-        if changes.window_s.is_some() && schedule.window_s.is_none() {
-            return Err(Error::from_status(&Status::failed_precondition(
-                "the window needs cluster level 3; upgrade all nodes, then run `trefoil upgrade finish`",
-            )));
-        }
-        if changes.incremental.is_some() && schedule.incremental.is_none() {
-            return Err(Error::from_status(&Status::failed_precondition(
-                "the switch of the nightly incremental audit needs cluster level 6, so the node applied only the \
-                 other changes, if any; upgrade all nodes, then run `trefoil upgrade finish`",
-            )));
-        }
-        Ok(schedule)
+        answer(self.repairs().await?.set_schedule(request(changes)).await)
     }
 
     async fn repairs(&self) -> Result<RepairClient<Channel>> {
         Ok(RepairClient::new(self.any_channel().await?))
     }
-}
-
-fn answer<T>(response: Result<Response<T>, Status>) -> Result<T> {
-    response.map(Response::into_inner).map_err(|status| match status.code() {
-        Code::Unimplemented => Error::from_status(&Status::failed_precondition(
-            "repair jobs need cluster level 2; upgrade all nodes, then run `trefoil upgrade finish`",
-        )),
-        _ => Error::from_status(&status),
-    })
 }

@@ -8,8 +8,7 @@ use trefoil_proto::v1::{
     ReinstateCertificateRequest, RevokeCertificateRequest,
 };
 
-use crate::admin::general::request;
-use crate::admin::roles::answer_of_level_3;
+use crate::admin::general::{answer, request};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -18,20 +17,20 @@ impl Client {
     pub async fn certificates(&self) -> Result<ListCertificatesResponse> {
         let mut client =
             CertificatesClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        answer_of_level_3(client.list_certificates(request(ListCertificatesRequest {})).await)
+        answer(client.list_certificates(request(ListCertificatesRequest {})).await)
     }
 
-    /// Makes all nodes refuse a certificate and close its connections. Needs cluster level 3. `force` allows revoking a
-    /// certificate that a member may be using, or a serial number or role that the nodes do not know.
+    /// Makes all nodes refuse a certificate and close its connections. `force` allows revoking a certificate that a
+    /// member may be using, or a serial number or role that the nodes do not know.
     pub async fn revoke_certificate(&self, name: Name, force: bool) -> Result<CertificateChanged> {
         let message = RevokeCertificateRequest { name: Some(CertificateName { name: Some(name) }), force };
-        answer_of_level_3(CertificatesClient::new(self.any_channel().await?).revoke_certificate(request(message)).await)
+        answer(CertificatesClient::new(self.any_channel().await?).revoke_certificate(request(message)).await)
     }
 
     /// Takes back a revocation.
     pub async fn reinstate_certificate(&self, name: Name) -> Result<CertificateChanged> {
         let message = ReinstateCertificateRequest { name: Some(CertificateName { name: Some(name) }) };
         let mut client = CertificatesClient::new(self.any_channel().await?);
-        answer_of_level_3(client.reinstate_certificate(request(message)).await)
+        answer(client.reinstate_certificate(request(message)).await)
     }
 }

@@ -1,6 +1,5 @@
 //! Calls that grow and shrink a cluster, and replace its nodes.
 
-use tonic::{Code, Response, Status};
 use trefoil_proto::v1::ring_client::RingClient;
 use trefoil_proto::v1::ring_size_client::RingSizeClient;
 use trefoil_proto::v1::{
@@ -8,9 +7,9 @@ use trefoil_proto::v1::{
     RingStatusRequest, SetRingTargetRequest,
 };
 
-use crate::admin::general::request;
+use crate::admin::general::{answer, request};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::transport::Channel;
 
 impl Client {
@@ -43,28 +42,15 @@ impl Client {
 
     /// Declares the size that the ring keeps by itself, or withdraws it. It returns at once, and is safe to repeat.
     pub async fn set_ring_target(&self, target: SetRingTargetRequest) -> Result<RingStatus> {
-        answer_from_level(6, RingSizeClient::new(self.any_channel().await?).set_target(request(target)).await)
+        answer(RingSizeClient::new(self.any_channel().await?).set_target(request(target)).await)
     }
 
     /// Parks spares, so that they may be switched off, or unparks them. It is safe to repeat.
     pub async fn park(&self, spares: ParkRequest) -> Result<RingStatus> {
-        answer_from_level(6, RingSizeClient::new(self.any_channel().await?).park(request(spares)).await)
+        answer(RingSizeClient::new(self.any_channel().await?).park(request(spares)).await)
     }
 
     async fn ring_service(&self) -> Result<RingClient<Channel>> {
         Ok(RingClient::new(self.any_channel().await?))
     }
-}
-
-pub(crate) fn answer<T>(response: Result<Response<T>, Status>) -> Result<T> {
-    answer_from_level(2, response)
-}
-
-fn answer_from_level<T>(level: u32, response: Result<Response<T>, Status>) -> Result<T> {
-    response.map(Response::into_inner).map_err(|status| match status.code() {
-        Code::Unimplemented => Error::from_status(&Status::failed_precondition(format!(
-            "ring changes need cluster level {level}; upgrade all nodes, then run `trefoil upgrade finish`",
-        ))),
-        _ => Error::from_status(&status),
-    })
 }

@@ -1,6 +1,5 @@
 //! Calls that manage roles. Changes need the admin right, and are never retried.
 
-use tonic::{Code, Response, Status};
 use trefoil_meta::metadata::Grant;
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1::change_role_request::Change;
@@ -44,10 +43,10 @@ impl Client {
         answer(RolesClient::new(self.any_channel().await?).revoke_rights(request(rights(role, grants))).await)
     }
 
-    /// Changes a role's memberships, its login or its parts of the schema right. Needs cluster level 3.
+    /// Changes a role's memberships, its login or its parts of the schema right.
     pub async fn change_role(&self, role: &str, change: Change) -> Result<RoleChanged> {
         let message = ChangeRoleRequest { role: role.to_owned(), change: Some(change) };
-        answer_of_level_3(RoleAccessClient::new(self.any_channel().await?).change_role(request(message)).await)
+        answer(RoleAccessClient::new(self.any_channel().await?).change_role(request(message)).await)
     }
 
     /// Lists all roles, or only the caller's own and those that it inherits if it lacks the admin right.
@@ -61,16 +60,6 @@ impl Client {
             RolesClient::new(self.any_channel().await?).max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
         answer(client.list_roles(request(ListRolesRequest {})).await)
     }
-}
-
-/// The answer to a call that the nodes of earlier releases do not know.
-pub(crate) fn answer_of_level_3<T>(response: Result<Response<T>, Status>) -> Result<T> {
-    answer(response.map_err(|status| match status.code() {
-        Code::Unimplemented => Status::failed_precondition(
-            "this needs cluster level 3; upgrade all nodes, then run `trefoil upgrade finish`",
-        ),
-        _ => status,
-    }))
 }
 
 fn wire(password: &str) -> Password {

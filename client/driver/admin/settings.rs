@@ -30,7 +30,7 @@ impl Client {
 
     /// One node's metrics in the text format of Prometheus.
     pub async fn metrics_text(&self, node: u32) -> Result<MetricsText> {
-        // Another node can relay the call only from cluster level 3 on.
+        // The node itself answers even if its peers cannot reach it.
         let channel = match self.channel_to(NodeId(node), Duration::ZERO).await {
             Some(channel) => channel,
             None => self.any_channel().await?,

@@ -23,8 +23,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the first node has to send the reports of all nodes. It waits two seconds for each of two steps.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The number of nodes that are asked concurrently. It is limited because a node of an earlier release answers by
-/// asking all others.
+/// The number of nodes that are asked concurrently.
 const ASKED_AT_ONCE: usize = 32;
 
 /// The nodes' reports by node ID.
@@ -79,7 +78,6 @@ async fn ask(client: &Client, node: NodeId, keyspace: &str, only_own_report: boo
 
 async fn own_report(client: &Client, node: NodeId, keyspace: &str) -> Option<(u32, NodeReport)> {
     let status = timeout(REPORT_TIMEOUT, ask(client, node, keyspace, true)).await.ok()??;
-    // Earlier releases list all nodes.
     let own = status.nodes.into_iter().find(|it| it.node.as_ref().is_some_and(|it| it.id == node.0))?;
     Some((node.0, own.report?))
 }

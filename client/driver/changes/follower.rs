@@ -196,7 +196,8 @@ impl Follower {
         self.failures = self.failures.saturating_add(1);
         if self.failures.is_power_of_two() {
             let ChangesRequest { keyspace, table, .. } = &self.request;
-            tracing::warn!(%keyspace, %table, %error, failures = self.failures, "change stream interrupted");
+            let failures = self.failures;
+            tracing::warn!(target: crate::LOG_TARGET, %keyspace, %table, %error, failures, "change stream interrupted");
         }
 
         let default = if self.schema.is_some() { RETRY_LATER } else { RETRY_AT_START };
@@ -209,12 +210,8 @@ impl Follower {
             return self.lost(&causes(source));
         }
 
-        let mut error = v1::Error::from_status(status);
-        if status.code() == Code::Unimplemented {
-            error.message = format!("the node at {} has no change streams; upgrade the cluster", self.address);
-        }
         Error::Refused {
-            error: Box::new(error),
+            error: Box::new(v1::Error::from_status(status)),
             outcome: Outcome::NotApplied,
             attempts: self.failures.saturating_add(1),
         }

@@ -86,8 +86,7 @@ impl Changes {
         self
     }
 
-    /// Makes [`ChangeBatch::gaps`] replace all resets and snapshots. Implies [`Changes::skip_snapshot`]. Nodes of
-    /// version 0.1.1 still send the later resets and their snapshots.
+    /// Makes [`ChangeBatch::gaps`] replace all resets and snapshots. Implies [`Changes::skip_snapshot`].
     ///
     /// The node refuses it without [`ChangeView::Mutations`], because the default view skips values that were
     /// overwritten or deleted before it read them.

@@ -70,7 +70,8 @@ async fn open<'a>(shared: &'a Shared, view: &View, endpoint: &'a str) -> Option<
     let (id, connection) = match connected.await {
         Ok(connected) => connected,
         Err(broken) => {
-            tracing::debug!(endpoint, reason = broken.reason(), "cannot connect through the endpoint");
+            let reason = broken.reason();
+            tracing::debug!(target: crate::LOG_TARGET, endpoint, reason, "cannot connect through the endpoint");
             shared.detour_failure.store(Some(Arc::new(format!("{endpoint}: {}", broken.reason()))));
             return None;
         }
@@ -85,7 +86,9 @@ async fn open<'a>(shared: &'a Shared, view: &View, endpoint: &'a str) -> Option<
         let is_gone = |view: &View| view.nodes.get(&id).is_none_or(|now| !Arc::ptr_eq(now, &node));
         match reading {
             Some(reading) => tokio::select! {
-                reason = reading => tracing::debug!(endpoint, reason, "connection through the endpoint ended"),
+                reason = reading => {
+                    tracing::debug!(target: crate::LOG_TARGET, endpoint, reason, "connection through the endpoint ended");
+                }
                 _ = shared.view_where(is_gone) => {}
             },
             None => {

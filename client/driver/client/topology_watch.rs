@@ -73,7 +73,7 @@ async fn watch_in_turn(shared: &Shared) {
             }
 
             let Err(broken) = watch(shared, address).await;
-            tracing::debug!(address, reason = broken.reason(), "topology watch ended");
+            tracing::debug!(target: crate::LOG_TARGET, address, reason = broken.reason(), "topology watch ended");
 
             // One node may lag behind on a new role or certificate, so requests fail early only if all reject.
             let rejection = broken.rejection(address);
@@ -150,5 +150,5 @@ async fn classify(shared: &Shared, address: &str, status: Status) -> Broken {
         return Broken::of_status(status);
     }
     let diagnosis = Box::pin(diagnose(address, shared.settings.transport.tls.as_ref(), &status)).await;
-    diagnosis.map_or_else(|| Broken::of_status(status), Broken::WrongPort)
+    diagnosis.unwrap_or_else(|| Broken::of_status(status))
 }

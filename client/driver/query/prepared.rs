@@ -124,8 +124,8 @@ impl Prepared {
     /// Whether it can safely run twice with the same timestamp. It cannot if it changes counters, lists, the schema or
     /// roles, or writes the result of a function such as `now()` or `uuid()`.
     ///
-    /// If it can, the client retries it after an unknown outcome. From cluster level 4 on, a request ID also lets it
-    /// retry `INSERT JSON` and statements that set or extend a list, unless [`Query::timestamp_us`] is set.
+    /// If it can, the client retries it after an unknown outcome. A request ID also lets it retry `INSERT JSON` and
+    /// statements that set or extend a list, unless [`Query::timestamp_us`] is set.
     pub fn is_idempotent(&self) -> bool {
         self.descriptions.latest.load().is_idempotent
     }

@@ -1,4 +1,4 @@
-//! Another cluster listens at an advertised address. Like nodes before 0.1.2, the fake ones ignore the cluster's header.
+//! Another cluster listens at an advertised address. The fake nodes ignore the cluster's header, as behind a proxy.
 
 use std::time::Duration;
 

@@ -44,7 +44,7 @@ async fn a_wrong_port_is_named_without_waiting_for_the_timeout() {
         let builder = Client::builder([answering(answer).await]).timeout(Duration::from_secs(3_600));
         let error = timeout(Duration::from_secs(60), builder.connect()).await.unwrap().unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
-        assert_eq!(error.is_wrong_port(), expected != "the port requires TLS", "{error}");
+        assert_eq!(matches!(error, crate::Error::WrongPort { .. }), expected != "the port requires TLS", "{error}");
     }
 }
 

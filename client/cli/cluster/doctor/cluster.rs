@@ -167,10 +167,9 @@ fn leader(status: &StatusResponse) -> Verdict {
 }
 
 fn versions(status: &StatusResponse) -> Verdict {
-    // Builds that predate cluster levels report 0.
-    let build = |report: &NodeReport| (report.version.clone(), report.level_max.max(1));
+    let build = |report: &NodeReport| (report.version.clone(), report.level_max);
     let builds: BTreeSet<(String, u32)> = reports(&status.nodes).map(build).collect();
-    let level = status.level.max(1);
+    let level = status.level;
     let names: Vec<String> = builds.iter().map(|(version, level)| format!("{version} (level {level})")).collect();
 
     match (builds.first(), names.join(", ")) {

@@ -17,7 +17,7 @@ const NOW_US: i64 = NOW_S * 1_000_000;
 fn healthy() -> StatusResponse {
     let report = NodeReport {
         version: "1.0".to_owned(),
-        level_max: 2,
+        level_max: 7,
         clock_us: NOW_US + 400_000,
         peers: vec![PeerView { state: "alive".to_owned(), clock_ahead_us: Some(-90_000), ..PeerView::default() }],
         open_files_max: Some(65_536),
@@ -32,7 +32,7 @@ fn healthy() -> StatusResponse {
         report: Some(report.clone()),
         vnodes: 1,
     };
-    StatusResponse { nodes: vec![node(1), node(2)], metadata_leader: 1, level: 2, ..StatusResponse::default() }
+    StatusResponse { nodes: vec![node(1), node(2)], metadata_leader: 1, level: 7, ..StatusResponse::default() }
 }
 
 fn problems(findings: Vec<Finding>) -> Vec<(&'static str, String, Severity)> {
@@ -75,8 +75,8 @@ fn faults_of_the_cluster_are_found() {
     silent.metadata_leader = 0;
     assert_eq!(judged(&silent), [("state", "node 1".to_owned(), Failed), ("metadata", "cluster".to_owned(), Failed)]);
 
-    let (mut mixed, unfinished) = (healthy(), StatusResponse { level: 0, ..healthy() });
-    mixed.nodes[0].report.as_mut().unwrap().level_max = 0;
+    let (mut mixed, unfinished) = (healthy(), StatusResponse { level: 6, ..healthy() });
+    mixed.nodes[0].report.as_mut().unwrap().level_max = 6;
     for status in [mixed, unfinished] {
         assert_eq!(judged(&status), [("versions", "cluster".to_owned(), Warning)]);
     }

@@ -41,7 +41,7 @@ pub(super) fn verdict(job: &RepairJob) -> String {
     match job.state() {
         RepairState::Queued => "queued behind an earlier job".to_owned(),
         RepairState::Proven => format!("proven: {}", proof(job, &parameters)),
-        RepairState::Cancelled if job.skipped => "cancelled: it needs cluster level 6".to_owned(),
+        RepairState::Cancelled if job.skipped => "cancelled: the cluster skipped it before an upgrade".to_owned(),
         RepairState::NotProven if job.tables == 0 => "not proven: no table is left".to_owned(),
         RepairState::Differing => {
             let advice = if parameters.dry_run { "; to heal them, run it without --dry-run" } else { "" };

@@ -106,7 +106,7 @@ impl Schedule {
 
         let next = match next_at_us {
             Some(next) => format!("due at {}", Stamp(next)),
-            None if enabled => "once the cluster has had a table for 13 hours at level 2".to_owned(),
+            None if enabled => "once the cluster has had a table for 13 hours".to_owned(),
             None => "none; the schedule is off".to_owned(),
         };
         let alarm = match alarm_after_s {

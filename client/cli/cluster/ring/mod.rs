@@ -133,7 +133,7 @@ impl Ring {
 
 async fn abort(global: &Global, confirmation: &Confirmation) -> Result<()> {
     let client = global.connect().await?;
-    let status = change::retried(|| client.ring_status_for_abort()).await?;
+    let status = change::retried(|| client.latest_ring_status()).await?;
     let Some(plan) = status.running.as_ref().map(|plan| plan.id.clone()) else { return report::show(global, &status) };
 
     if !confirmation.yes {

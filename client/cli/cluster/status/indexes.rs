@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::{IndexReport, NodeReport, StatusResponse};
 
 use crate::terminal::output::{self, bytes};
@@ -30,15 +29,11 @@ pub(super) fn lines(status: &StatusResponse) -> Vec<String> {
         }
     }
 
-    let is_stored = Level::announced(status.level) >= Level::THREE;
     let line = |((keyspace, name, table), total): ((&str, &str, &str), Total)| {
-        let state = if is_stored { total.describe() } else { NOT_STORED.to_owned() };
-        format!("index {keyspace}.{name} on {table}: {state}")
+        format!("index {keyspace}.{name} on {table}: {}", total.describe())
     };
     totals.into_iter().map(line).collect()
 }
-
-const NOT_STORED: &str = "not stored below cluster level 3, so its queries scan; see `trefoil upgrade status`";
 
 impl Total {
     fn describe(&self) -> String {
@@ -74,22 +69,21 @@ mod tests {
 
     use super::*;
 
-    fn status(level: u32, unindexed: [u64; 2]) -> StatusResponse {
+    fn status(unindexed: [u64; 2]) -> StatusResponse {
         let node = |(id, unindexed_bytes): (u32, u64)| {
             let (keyspace, table, name) = ("shop".to_owned(), "orders".to_owned(), "by_total".to_owned());
             let index = IndexReport { keyspace, table, name, bytes: 10, indexed_bytes: 150, unindexed_bytes };
             let report = NodeReport { indexes: vec![index], ..NodeReport::default() };
             NodeStatus { node: Some(Node { id, ..Node::default() }), report: Some(report), vnodes: 1 }
         };
-        StatusResponse { level, nodes: (1..).zip(unindexed).map(node).collect(), ..StatusResponse::default() }
+        StatusResponse { nodes: (1..).zip(unindexed).map(node).collect(), ..StatusResponse::default() }
     }
 
     #[test]
     fn an_index_has_one_line_for_all_nodes() {
         let (start, size) = ("index shop.by_total on orders:", bytes(20));
-        assert_eq!(lines(&status(3, [0, 0])), [format!("{start} built, {size}")]);
+        assert_eq!(lines(&status([0, 0])), [format!("{start} built, {size}")]);
         let left = format!("{} left on {}", bytes(100), output::nodes(&[2]));
-        assert_eq!(lines(&status(3, [0, 100])), [format!("{start} 75% built, {size}; {left}")]);
-        assert_eq!(lines(&status(2, [0, 100])), [format!("{start} {NOT_STORED}")]);
+        assert_eq!(lines(&status([0, 100])), [format!("{start} 75% built, {size}; {left}")]);
     }
 }

@@ -14,7 +14,6 @@ pub(super) fn status_lines(status: &StatusResponse, local_region: Option<&str>) 
     });
     let voters = voters.collect::<Vec<_>>().join(", ");
 
-    // Nodes of the first release name no voters.
     let mut lines = Vec::from_iter((!voters.is_empty()).then(|| format!("metadata voters: {voters}")));
     if !status.region_lag.is_empty() {
         lines.push(format!("local region: {}", local_region.unwrap_or("unknown; set --local-region")));

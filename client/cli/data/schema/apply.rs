@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::json;
-use tonic::Code;
-use trefoil_driver::Client;
 use trefoil_meta::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{DdlStatement, PurgeBy, Timestamps};
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 
 use crate::connection::global::Global;
@@ -102,7 +99,6 @@ impl Apply {
         match client.apply_cql(request).await {
             Ok(response) if response.problems.is_empty() => self.print(global, &script, response),
             Ok(response) => Err(self.refusal(global, problems(response))),
-            Err(error) if error.code() == Code::Unimplemented => self.apply_to_old_node(global, &client, &script).await,
             Err(error) if self.dry_run || error.outcome() == trefoil_driver::Outcome::NotApplied => Err(error.into()),
             Err(error) => Err(Error::Interrupted(Box::new(error))),
         }
@@ -161,47 +157,6 @@ impl Apply {
         };
         let done = if applied { done } else { "nothing to do" };
         output::line(&if global.json { json.to_string() } else { format!("{}: {done}", output::escaped(statement)) })
-    }
-
-    /// Applies the script through a node of the first release, which takes only plain statements, one at a time and
-    /// without a dry run.
-    async fn apply_to_old_node(&self, global: &Global, client: &Client, script: &Script) -> Result<()> {
-        const UPGRADE: &str = "needs a newer release on the nodes; upgrade them first";
-        if self.dry_run || self.drop_masks || !self.map_region.is_empty() {
-            return Err(Error::Arguments(format!("--dry-run, --drop-masks or --map-region {UPGRADE}")));
-        }
-
-        // The node would ignore the options that it does not know.
-        let is_known = |plain: &DdlStatement| match plain {
-            DdlStatement::CreateTable(create) => {
-                let options = &create.options;
-                options.inert.is_empty()
-                    && (options.timestamps, options.purge_by) == (Timestamps::Bounded, PurgeBy::Timestamp)
-            }
-            DdlStatement::AlterTable(alter) => !alter.set.affects_purging(),
-            _ => true,
-        };
-
-        let mut statements = Vec::new();
-        let mut problems = Vec::new();
-        for item in &script.items {
-            let title = item.statement.title();
-            match item.statement.to_plain().filter(is_known) {
-                Some(plain) => statements.push((title, plain)),
-                None => problems.push(item.place.error(format!("this {title} {UPGRADE}"))),
-            }
-        }
-        if !problems.is_empty() {
-            return Err(self.refusal(global, problems));
-        }
-
-        for (at, (title, statement)) in statements.into_iter().enumerate() {
-            let failed = |error| Error::Statement { number: at + 1, statement: title.clone(), error: Box::new(error) };
-            let response = client.apply(&statement).await.map_err(failed)?;
-            self.print_result(global, &title, response.applied, &response.nodes_behind)?;
-            warn_of_lagging_nodes(global, &response.nodes_behind);
-        }
-        Ok(())
     }
 }
 

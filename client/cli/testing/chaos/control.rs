@@ -75,7 +75,7 @@ pub struct View {
     /// Whether links can be delayed and cut.
     pub has_proxies: bool,
     pub nodes: Vec<Node>,
-    /// Empty if the cluster is of an earlier release.
+    /// Empty if `trefoild` was built without its S3 server.
     #[serde(default)]
     pub buckets: Vec<Bucket>,
 }
@@ -162,7 +162,6 @@ impl DevCluster {
 
     /// Stops or heals the bucket of a region.
     pub async fn send_to_bucket(&self, verb: Verb, region: &str) -> Result<View> {
-        // An earlier release would ignore the bucket, and apply the command to the nodes.
         if self.status().await?.buckets.is_empty() {
             return Err(Error::Chaos("this cluster's trefoild cannot stop or heal a bucket".to_owned()));
         }

@@ -38,7 +38,7 @@ impl LocalCluster {
         // The server beside this program has the same version.
         let beside = std::env::current_exe().ok().map(|own| own.with_file_name(SERVER)).filter(|path| path.is_file());
         let mut command = Command::new(beside.unwrap_or_else(|| SERVER.into()));
-        command.args(["dev", "--spares", "3", "--until-input-ends", "--port", &port.to_string()]);
+        command.args(["dev", "--spares", "3", "--exit-with-stdin", "--port", &port.to_string()]);
         command.args(["--vnodes", &vnodes.to_string(), "--dir"]);
         command.arg(&directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
 

@@ -23,8 +23,6 @@ use crate::terminal::output::count;
 
 /// The subject of findings about all roles.
 const ALL_ROLES: &str = "system_auth";
-/// The cluster level that stores bcrypt hashes.
-const HASHES_LEVEL: u32 = 4;
 
 /// Arguments of `trefoil migrate roles`.
 #[derive(Debug, Args)]
@@ -106,15 +104,7 @@ async fn review(clusters: &Clusters, options: &RoleOptions, drops_masks: bool) -
         options,
         drops_masks,
     };
-    let mut plan = planner.plan();
-
-    // A caller that may not see the level cannot create roles either.
-    let has_hashes = plan.changes.iter().any(|change| change.hash().is_some());
-    if has_hashes && client.upgrade_status().await.is_ok_and(|status| status.level < HASHES_LEVEL) {
-        let text = format!("password hashes need cluster level {HASHES_LEVEL}; run `trefoil upgrade finish`");
-        plan.findings.push(Finding::new(Level::Problem, ALL_ROLES, text));
-    }
-    Ok(plan)
+    Ok(planner.plan())
 }
 
 /// Fails if the target lacks a chosen keyspace or table, which a grant would need.
