@@ -101,7 +101,7 @@ impl Tls {
         match (loaded, last.as_ref()) {
             (Ok(loaded), _) => Ok(last.insert(loaded).clone()),
             (Err(reason), Some(previous)) => {
-                tracing::warn!(target: crate::LOG_TARGET, reason, "cannot reload the TLS files; using the previous ones");
+                tracing::warn!(target: crate::LOG_TARGET, reason, "cannot reload the TLS files; keeping the old ones");
                 Ok(previous.clone())
             }
             (Err(reason), None) => Err(Error::Tls {

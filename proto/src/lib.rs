@@ -36,11 +36,11 @@ pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
 
 /// With this request header, `Ring.Status`, `Ring.ListNodes`, `Schema.Describe`, `Cql.ApplySchema` and
 /// `Restore.RestoreStatus` reflect every committed change, or fail. A node adds at most four entries a second to the
-/// metadata log for such requests. Older nodes may ignore it.
+/// metadata log for such requests.
 pub const LATEST_HEADER: &str = "trefoil-latest-metadata";
 
 /// A request header with the ID of the cluster that a call is meant for, in hex. A node of another cluster fails
-/// the call with UNAVAILABLE, and any other repeats the header in its response. Nodes before 0.1.2 ignore it.
+/// the call with UNAVAILABLE, and any other repeats the header in its response.
 pub const CLUSTER_HEADER: &str = "trefoil-cluster";
 
 /// The largest mutation of one partition, in bytes as encoded by the core.

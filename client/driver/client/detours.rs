@@ -87,7 +87,7 @@ async fn open<'a>(shared: &'a Shared, view: &View, endpoint: &'a str) -> Option<
         match reading {
             Some(reading) => tokio::select! {
                 reason = reading => {
-                    tracing::debug!(target: crate::LOG_TARGET, endpoint, reason, "connection through the endpoint ended");
+                    tracing::debug!(target: crate::LOG_TARGET, endpoint, reason, "connection via the endpoint ended");
                 }
                 _ = shared.view_where(is_gone) => {}
             },

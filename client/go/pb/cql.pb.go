@@ -593,7 +593,7 @@ type ExecuteResponse struct {
 	// With ExecuteRequest.packs_rows, instead of `rows`: the raw values, row after row. Each follows its length as a
 	// big-endian int32, which is -1 for null.
 	PackedRows []byte `protobuf:"bytes,9,opt,name=packed_rows,json=packedRows,proto3" json:"packed_rows,omitempty"`
-	// With ExecuteRequest.trace: the ID for Traces.GetTrace. Empty below cluster level 3.
+	// With ExecuteRequest.trace: the ID for Traces.GetTrace.
 	TraceId       string `protobuf:"bytes,820,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -964,8 +964,8 @@ type PrepareResponse struct {
 	// Whether the statement may be retried after an unknown outcome, with the same `default_timestamp_us`. False if it
 	// changes counters, lists, the schema or roles, or writes the result of a function such as now() or uuid().
 	Idempotent bool `protobuf:"varint,7,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
-	// The same, if the attempts also share a `request_id`. From cluster level 4 on, this adds INSERT JSON and statements
-	// that set, append to or prepend to a list.
+	// The same, if the attempts also share a `request_id`. This adds INSERT JSON and statements that set, append to or
+	// prepend to a list.
 	IdempotentWithRequestId bool `protobuf:"varint,8,opt,name=idempotent_with_request_id,json=idempotentWithRequestId,proto3" json:"idempotent_with_request_id,omitempty"`
 	// Whether it changes nothing, like SELECT and DESCRIBE.
 	ReadOnly      bool `protobuf:"varint,9,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`

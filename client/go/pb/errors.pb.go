@@ -259,7 +259,7 @@ type ErrorDetail struct {
 	Kind isErrorDetail_Kind `protobuf_oneof:"kind"`
 	// The archived commit logs do not reach the requested time yet. If their cluster is running, repeat the call.
 	ArchiveLags bool `protobuf:"varint,9,opt,name=archive_lags,json=archiveLags,proto3" json:"archive_lags,omitempty"`
-	// Why a recovery command has refused to read a point in time. An older node leaves it unset.
+	// Why a recovery command has refused to read a point in time.
 	Hazard        Hazard `protobuf:"varint,10,opt,name=hazard,proto3,enum=trefoil.v1.Hazard" json:"hazard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -204,7 +204,7 @@ type Timestamps int32
 const (
 	// From `lateness_s` behind the clock to three days ahead of it.
 	Timestamps_TIMESTAMPS_BOUNDED Timestamps = 0
-	// All. A write further back than `lateness_s` suspends tombstone purging for a while. Needs cluster level 2.
+	// All. A write further back than `lateness_s` suspends tombstone purging for a while.
 	Timestamps_TIMESTAMPS_ANY Timestamps = 1
 )
 
@@ -254,7 +254,7 @@ const (
 	// Its write timestamp, in microseconds since 1970.
 	PurgeBy_PURGE_BY_TIMESTAMP PurgeBy = 0
 	// The time at which it was written, as in Cassandra. A write that arrives more than `lateness_s` after a deletion may
-	// undo it. Needs cluster level 3.
+	// undo it.
 	PurgeBy_PURGE_BY_DELETION_TIME PurgeBy = 1
 )
 
@@ -1008,13 +1008,13 @@ type OptionChanges struct {
 	Durability Durability `protobuf:"varint,6,opt,name=durability,proto3,enum=trefoil.v1.Durability" json:"durability,omitempty"`
 	// Replaces all compaction options; omitted ones revert to their defaults.
 	Compaction *CompactionWords `protobuf:"bytes,4,opt,name=compaction,proto3" json:"compaction,omitempty"`
-	// See TableOptions. Needs cluster level 3.
+	// See TableOptions.
 	LatenessS *uint32 `protobuf:"varint,470,opt,name=lateness_s,json=latenessS,proto3,oneof" json:"lateness_s,omitempty"`
-	// See TableOptions. Needs cluster level 3.
+	// See TableOptions.
 	Timestamps *Timestamps `protobuf:"varint,471,opt,name=timestamps,proto3,enum=trefoil.v1.Timestamps,oneof" json:"timestamps,omitempty"`
-	// See TableOptions. Needs cluster level 3.
+	// See TableOptions.
 	PurgeBy *PurgeBy `protobuf:"varint,472,opt,name=purge_by,json=purgeBy,proto3,enum=trefoil.v1.PurgeBy,oneof" json:"purge_by,omitempty"`
-	// The retention of the change stream in seconds, from 5 to 2,592,000; 0 turns it off. Needs cluster level 4.
+	// The retention of the change stream in seconds, from 5 to 2,592,000; 0 turns it off.
 	ChangesKeptS  *uint32 `protobuf:"varint,660,opt,name=changes_kept_s,json=changesKeptS,proto3,oneof" json:"changes_kept_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1912,9 +1912,9 @@ type TableOptions struct {
 	Compaction map[string]string `protobuf:"bytes,4,rep,name=compaction,proto3" json:"compaction,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Which write timestamps the table accepts.
 	Timestamps Timestamps `protobuf:"varint,150,opt,name=timestamps,proto3,enum=trefoil.v1.Timestamps" json:"timestamps,omitempty"`
-	// Options of Cassandra or ScyllaDB that are stored but have no effect, by name. They need cluster level 2.
-	// Also holds `compression` and `space_goal`, which have an effect from level 4. Alter them through Cql.ApplySchema.
-	// It holds `changes_kept_s` too; see OptionChanges.
+	// Options of Cassandra or ScyllaDB that are stored but have no effect, by name. Also holds `compression` and
+	// `space_goal`, which have an effect. Alter them through Cql.ApplySchema. It holds `changes_kept_s` too; see
+	// OptionChanges.
 	Inert map[string]*InertValue `protobuf:"bytes,120,rep,name=inert,proto3" json:"inert,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The declared indexes, sorted by name. Ignored in CreateTable; use CREATE INDEX through Cql.ApplySchema.
 	Indexes []*Index `protobuf:"bytes,121,rep,name=indexes,proto3" json:"indexes,omitempty"`
@@ -2254,7 +2254,7 @@ func (x *InertValue) GetEntries() map[string]string {
 	return nil
 }
 
-// An index. CQL queries use it from cluster level 3 on.
+// An index.
 type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The index name, unique in its keyspace.
