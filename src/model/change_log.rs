@@ -24,13 +24,13 @@ use crate::Result;
 pub(crate) const MARGIN_S: u32 = 3_600;
 
 /// The only regular column, and the last one.
-pub(crate) const VALUE_COLUMN: ColumnId = ColumnId(6);
+pub const VALUE_COLUMN: ColumnId = ColumnId(6);
 
 /// The maximum number of bytes of a mutation in one row.
-pub(crate) const PART_BYTES: usize = 64 << 10;
+pub const PART_BYTES: usize = 64 << 10;
 
 /// The origin in the IDs of notes, which no node has. Their incarnation is the record's HLC timestamp.
-pub(crate) const NOTE_ORIGIN: NodeId = NodeId(u32::MAX);
+pub const NOTE_ORIGIN: NodeId = NodeId(u32::MAX);
 
 /// The number of time windows that a change log spans.
 const WINDOWS: u32 = 24;
@@ -54,18 +54,18 @@ pub struct Change {
 }
 
 /// The ID of the note of a record.
-pub(crate) fn note_id(stamp: Stamp, mutation: &[u8]) -> MutationName {
+pub fn note_id(stamp: Stamp, mutation: &[u8]) -> MutationName {
     MutationName { sequence: Token::of(mutation).0 as u64, ..first_note(stamp) }
 }
 
 /// The lowest ID that a note from this HLC timestamp on can have.
-pub(crate) fn first_note(stamp: Stamp) -> MutationName {
+pub fn first_note(stamp: Stamp) -> MutationName {
     MutationName { origin: NOTE_ORIGIN, incarnation: stamp.0.max(0) as u64, sequence: 0 }
 }
 
 /// The change log of `source`. For the store, its name ends with the ID of `source`, and its lateness is
 /// the age up to which it keeps rows.
-pub(crate) fn table(id: TableId, source: &Table) -> Table {
+pub fn table(id: TableId, source: &Table) -> Table {
     let lateness_s = source.options.changes_kept_s().saturating_add(MARGIN_S);
     let window_s = NonZeroU32::new(lateness_s / WINDOWS);
     let compaction =
@@ -91,12 +91,12 @@ pub(crate) fn table(id: TableId, source: &Table) -> Table {
 }
 
 /// The table whose writes the change log of this name holds.
-pub(crate) fn source_of(name: &str) -> Option<TableId> {
+pub fn source_of(name: &str) -> Option<TableId> {
     Uuid::parse_str(name.rsplit_once(NAME_INFIX)?.1).ok().map(TableId)
 }
 
 /// The partition of each vnode: the lowest number whose four bytes hash into it.
-pub(crate) fn partitions(bits: VnodeBits) -> Vec<PartitionKey> {
+pub fn partitions(bits: VnodeBits) -> Vec<PartitionKey> {
     let mut keys: Vec<Option<PartitionKey>> = vec![None; bits.count() as usize];
     let mut missing = keys.len();
     let mut number = 0_u32;
@@ -115,10 +115,10 @@ pub(crate) fn partitions(bits: VnodeBits) -> Vec<PartitionKey> {
 /// The clustering key of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartKey {
-    pub(crate) id: MutationName,
+    pub id: MutationName,
     /// The index of this part of the mutation, from 0.
-    pub(crate) part: u16,
-    pub(crate) parts: u16,
+    pub part: u16,
+    pub parts: u16,
 }
 
 impl PartKey {
@@ -150,7 +150,7 @@ impl PartKey {
 }
 
 /// The rows of these mutation IDs.
-pub(crate) fn rows_of(ids: &RangeInclusive<MutationName>) -> Result<Slice> {
+pub fn rows_of(ids: &RangeInclusive<MutationName>) -> Result<Slice> {
     let key = |id: MutationName, part: u16| {
         ClusteringKey::from_bytes(Bytes::copy_from_slice(&PartKey { id, part, parts: part }.encode()))
     };

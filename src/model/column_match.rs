@@ -17,14 +17,14 @@ pub struct ColumnMatch {
     /// The names of the columns that only the earlier table has.
     pub dropped: Vec<String>,
     /// The later ID of each shared column, by its earlier one.
-    pub(crate) ids: BTreeMap<ColumnId, ColumnId>,
+    pub ids: BTreeMap<ColumnId, ColumnId>,
     /// The lowest ID of an added column.
     first_added: Option<ColumnId>,
 }
 
 /// Whether ALTER has dropped a column of the earlier table from the later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub enum Fate {
     Kept,
     Dropped,
     Unknown,
@@ -37,11 +37,7 @@ impl ColumnMatch {
     }
 
     /// Like `of`, where `fate` says whether each column of `old` is known to have been dropped.
-    pub(crate) fn with_history(
-        old: &Table,
-        new: &Table,
-        fate: &dyn Fn(&Column) -> Fate,
-    ) -> Result<ColumnMatch, String> {
+    pub fn with_history(old: &Table, new: &Table, fate: &dyn Fn(&Column) -> Fate) -> Result<ColumnMatch, String> {
         let mut ids = BTreeMap::new();
         if old.id == new.id {
             ids.extend(old.columns.iter().filter(|it| new.column_by_id(it.id).is_some()).map(|it| (it.id, it.id)));
@@ -128,6 +124,6 @@ fn is_readable_as(old: &Type, new: &Type) -> bool {
 }
 
 /// The column's definition as CREATE TABLE writes it.
-pub(crate) fn definition(column: &Column) -> String {
+pub fn definition(column: &Column) -> String {
     format!("{} {}{}", column.name, column.ty, if column.kind == ColumnKind::Static { " static" } else { "" })
 }

@@ -50,7 +50,7 @@ impl Shard {
     }
 
     /// Whether a deletion with this timestamp leaves the shard.
-    pub(crate) fn survives(&self, deleted_at: Timestamp) -> bool {
+    pub fn survives(&self, deleted_at: Timestamp) -> bool {
         self.born > Some(deleted_at)
     }
 }
@@ -123,7 +123,7 @@ impl Counter {
     }
 
     /// Forgets the deletion, for comparisons that ignore tombstones.
-    pub(crate) fn forget_deletion(&mut self) {
+    pub fn forget_deletion(&mut self) {
         self.deletion = None;
     }
 

@@ -61,7 +61,7 @@ impl Digits {
 }
 
 /// Whether the type is or contains `decimal`.
-pub(crate) fn has_decimal(ty: &Type) -> bool {
+pub fn has_decimal(ty: &Type) -> bool {
     if ty.is_scalar() { matches!(ty, Type::Decimal) } else { ty.any(&mut |part| matches!(part, Type::Decimal)) }
 }
 

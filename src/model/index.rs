@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{ColumnId, ColumnKind, Table, Type};
 
 /// A SASI index is a storage-attached index whose option of this name is [`SASI_CLASS`]. Level 3.
-pub(crate) const CLASS_OPTION: &str = "class_name";
-pub(crate) const SASI_CLASS: &str = "org.apache.cassandra.index.sasi.SASIIndex";
+pub const CLASS_OPTION: &str = "class_name";
+pub const SASI_CLASS: &str = "org.apache.cassandra.index.sasi.SASIIndex";
 
 /// An index of a table. Needs cluster level 2.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,12 +27,12 @@ impl Index {
     /// The option that keeps the class after `USING` as it was written, because tools compare it. Level 5.
     pub const SPELLING: &str = "using";
     /// The option that says how vectors are searched. Level 4. An index without it scans.
-    pub(crate) const SEARCH: &str = "search";
+    pub const SEARCH: &str = "search";
     /// Its value for a search over codes, which new indexes get by default.
-    pub(crate) const EXACT: &str = "exact";
+    pub const EXACT: &str = "exact";
 
     /// Whether it is an SAI index on a regular column with vectors of floats.
-    pub(crate) fn can_have_codes(&self, table: &Table) -> bool {
+    pub fn can_have_codes(&self, table: &Table) -> bool {
         let column = table.column_by_id(self.column).filter(|column| column.kind == ColumnKind::Regular);
         self.kind == IndexKind::StorageAttached
             && !self.is_sasi()
@@ -40,7 +40,7 @@ impl Index {
     }
 
     /// Whether it stores the codes of vectors.
-    pub(crate) fn has_codes(&self, table: &Table) -> bool {
+    pub fn has_codes(&self, table: &Table) -> bool {
         self.has_option(Index::SEARCH, Index::EXACT) && self.can_have_codes(table)
     }
 
@@ -55,7 +55,7 @@ impl Index {
     }
 
     /// The class of a SASI index's analyzer, without its package and in lower case, unless `analyzed` turns it off.
-    pub(crate) fn analyzer_class(&self) -> Option<String> {
+    pub fn analyzer_class(&self) -> Option<String> {
         let is_analyzed = !self.options.contains_key("analyzed") || self.has_option("analyzed", "true");
         let class = self.options.get("analyzer_class").filter(|_| is_analyzed)?;
         class.rsplit('.').next().map(str::to_ascii_lowercase)

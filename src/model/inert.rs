@@ -20,38 +20,38 @@ pub enum InertValue {
 }
 
 /// The table option that holds the inert keys of `compaction`.
-pub(crate) const COMPACTION: &str = "compaction";
+pub const COMPACTION: &str = "compaction";
 
 /// The key of [`COMPACTION`] that holds the class by which the CQL port shows a table. With it, the keys that the class
 /// maps are stored too. Level 3.
-pub(crate) const CLASS: &str = "class";
+pub const CLASS: &str = "class";
 
 /// The keyspace option that holds the replication strategy by which the CQL port shows a keyspace. Level 3.
-pub(crate) const STRATEGY: &str = "shown_strategy";
+pub const STRATEGY: &str = "shown_strategy";
 
 /// The only value of [`STRATEGY`] that changes what is shown.
-pub(crate) const SIMPLE_STRATEGY: &str = "SimpleStrategy";
+pub const SIMPLE_STRATEGY: &str = "SimpleStrategy";
 
 /// The keyspace option that holds the factors that were asked for, in the regions that had too few zones. Level 7.
 pub const ASKED_REPLICATION: &str = "asked_replication";
 
 /// The factors in [`ASKED_REPLICATION`], by region.
-pub(crate) fn asked_factors(inert: &InertOptions) -> BTreeMap<String, u32> {
+pub fn asked_factors(inert: &InertOptions) -> BTreeMap<String, u32> {
     let Some(InertValue::Map(factors)) = inert.get(ASKED_REPLICATION) else { return BTreeMap::new() };
     factors.iter().filter_map(|(region, factor)| Some((region.clone(), factor.parse().ok()?))).collect()
 }
 
 /// Sets [`ASKED_REPLICATION`].
-pub(crate) fn store_asked(inert: &mut InertOptions, factors: &BTreeMap<String, u32>) {
+pub fn store_asked(inert: &mut InertOptions, factors: &BTreeMap<String, u32>) {
     let texts = factors.iter().map(|(region, factor)| (region.clone(), factor.to_string()));
     inert.insert(ASKED_REPLICATION.to_owned(), InertValue::Map(texts.collect()));
 }
 
 /// The one option that is stored as inert although it can set the table's lateness.
-pub(crate) const GC_GRACE: &str = "gc_grace_seconds";
+pub const GC_GRACE: &str = "gc_grace_seconds";
 
 /// The value of [`GC_GRACE`], if it is given.
-pub(crate) fn gc_grace_s(inert: &InertOptions) -> Option<u32> {
+pub fn gc_grace_s(inert: &InertOptions) -> Option<u32> {
     match inert.get(GC_GRACE)? {
         InertValue::Scalar(text) => text.parse().ok(),
         InertValue::Map(_) => None,
@@ -172,17 +172,17 @@ pub fn check_table_option(name: &str, value: &InertValue) -> Result<(), String> 
 }
 
 /// Like `check_table_option`, for a keyspace option.
-pub(crate) fn check_keyspace_option(name: &str, value: &InertValue) -> Result<(), String> {
+pub fn check_keyspace_option(name: &str, value: &InertValue) -> Result<(), String> {
     check(KEYSPACE_OPTIONS, "replication", name, value)
 }
 
 /// Whether tables or keyspaces have an inert option of this name.
-pub(crate) fn is_known(name: &str) -> bool {
+pub fn is_known(name: &str) -> bool {
     TABLE_OPTIONS.iter().chain(KEYSPACE_OPTIONS).any(|(known, _)| *known == name)
 }
 
 /// Whether a value would be meaningless to Cassandra too. Such a value is accepted, because the option has no effect.
-pub(crate) fn is_nonsense(name: &str, value: &InertValue) -> bool {
+pub fn is_nonsense(name: &str, value: &InertValue) -> bool {
     match (name, value) {
         ("speculative_retry" | "additional_write_policy", InertValue::Scalar(text)) => {
             let text = text.trim().to_ascii_lowercase();

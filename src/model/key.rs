@@ -122,7 +122,7 @@ impl PartitionKey {
     }
 
     /// Like `from_bytes`, for a key that may be a view's. As in Cassandra, the empty key has the smallest token.
-    pub(crate) fn from_view_bytes(bytes: Bytes) -> PartitionKey {
+    pub fn from_view_bytes(bytes: Bytes) -> PartitionKey {
         if bytes.is_empty() { PartitionKey { token: Token(i64::MIN), bytes } } else { PartitionKey::from_bytes(bytes) }
     }
 
@@ -199,7 +199,7 @@ impl ClusteringKey {
     }
 
     /// Like `encode`, for a materialized view, where only numbers have a limit: that of their ordered form.
-    pub(crate) fn of_view(components: &[Bytes], types: &[(Type, Order)]) -> Result<ClusteringKey> {
+    pub fn of_view(components: &[Bytes], types: &[(Type, Order)]) -> Result<ClusteringKey> {
         let mut out = Vec::new();
         for (component, (ty, order)) in components.iter().zip(types) {
             if ty.any(&mut |part: &Type| matches!(part, Type::VarInt | Type::Decimal)) {

@@ -91,12 +91,12 @@ pub fn removal_mark(value: &[u8]) -> Bytes {
 }
 
 /// Whether a path has the form of a removal mark.
-pub(crate) fn is_removal_mark(path: &[u8]) -> bool {
+pub fn is_removal_mark(path: &[u8]) -> bool {
     path.len() == 16 && path[..8] == u64::from(VERSION_1).to_be_bytes()
 }
 
 /// Whether any column of a row has a removal mark.
-pub(crate) fn has_removal_mark(row: &Row) -> bool {
+pub fn has_removal_mark(row: &Row) -> bool {
     let mut elements = row.complex.iter().flat_map(|(_, column)| &column.cells);
     elements.any(|(path, cell)| matches!(cell.kind, CellKind::Tombstone { .. }) && is_removal_mark(path))
 }

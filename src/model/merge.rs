@@ -29,7 +29,7 @@ use crate::{Corrupt, Error, Result};
 
 /// Sources that join a [`Merge`] only when it reaches them. Each method returns one source that may hold anything at or
 /// before the given position, until there is none. A position of `None` stands for the end.
-pub(crate) trait Reserve<S> {
+pub trait Reserve<S> {
     /// Called before a partition begins.
     fn due_at_partition(&mut self, _key: Option<&PartitionKey>) -> Result<Option<S>> {
         Ok(None)
@@ -137,7 +137,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
     }
 
     /// Like `step`, with further sources from `reserve`. Every step of a merge must get the same reserve.
-    pub(crate) fn step_with(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {
+    pub fn step_with(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -148,7 +148,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
 
     /// After a step that returned a row, offers the next rows as they are stored, as far as they are in only one source
     /// and under no deletion. The next step continues after those that were taken.
-    pub(crate) fn offer_next_rows(&mut self, reserve: &impl Reserve<S>, take: &mut TakeRow<'_>) -> Result<()> {
+    pub fn offer_next_rows(&mut self, reserve: &impl Reserve<S>, take: &mut TakeRow<'_>) -> Result<()> {
         let (source, until) = match self.order[..] {
             _ if reserve.joins_within_partitions() || self.deletion.is_some() || self.in_force.is_some() => {
                 return Ok(());

@@ -99,7 +99,7 @@ impl MutationBuilder {
     }
 
     /// Adds all changes of another mutation of the partition.
-    pub(crate) fn add(&mut self, Mutation { deletion, static_row, rows, ranges, .. }: Mutation) {
+    pub fn add(&mut self, Mutation { deletion, static_row, rows, ranges, .. }: Mutation) {
         self.deletion = merge_deletions(self.deletion, deletion);
         self.static_rows.extend(static_row.map(|row| ((), row)));
         self.rows.extend(rows);

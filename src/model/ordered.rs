@@ -72,7 +72,7 @@ pub(super) fn is_marker(byte: u8) -> bool {
 }
 
 /// Appends one component. `value` must be valid CQL bytes of `ty`, and `ty` one that keys may have.
-pub(crate) fn put(out: &mut Vec<u8>, value: &[u8], ty: &Type, order: Order) {
+pub fn put(out: &mut Vec<u8>, value: &[u8], ty: &Type, order: Order) {
     if value.is_empty() && !is_escaped(ty) {
         out.push(match order {
             Order::Ascending => EMPTY_ASCENDING,

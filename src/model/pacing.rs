@@ -46,12 +46,12 @@ impl RateLimiter {
         self.paid_ns = self.paid_ns.saturating_sub(rate.interval_us * 1_000);
     }
 
-    pub(crate) fn pay(&mut self, since: Instant, cost_ns: u64) {
+    pub fn pay(&mut self, since: Instant, cost_ns: u64) {
         self.paid_ns = self.paid_ns.max(since.0.saturating_mul(1_000)).saturating_add(cost_ns);
     }
 
     /// How long until the debt is at most `allowed_ns`.
-    pub(crate) fn wait_ns(self, now: Instant, allowed_ns: u64) -> u64 {
+    pub fn wait_ns(self, now: Instant, allowed_ns: u64) -> u64 {
         self.paid_ns.saturating_sub(now.0.saturating_mul(1_000)).saturating_sub(allowed_ns)
     }
 }

@@ -27,7 +27,7 @@ impl PurgeBy {
     }
 
     /// Whether a tombstone that was written in the second `deleted_s` is older than `horizon`.
-    pub(crate) fn is_older(self, horizon: Timestamp, timestamp: Timestamp, deleted_s: i64) -> bool {
+    pub fn is_older(self, horizon: Timestamp, timestamp: Timestamp, deleted_s: i64) -> bool {
         match self {
             PurgeBy::Timestamp => timestamp < horizon,
             PurgeBy::DeletionTime => deleted_s < horizon.0.div_euclid(1_000_000),
@@ -35,7 +35,7 @@ impl PurgeBy {
     }
 
     /// This rule and a horizon in one number, as requests for digests carry them. It rises with the horizon.
-    pub(crate) fn digest_bound(self, horizon: Timestamp) -> Timestamp {
+    pub fn digest_bound(self, horizon: Timestamp) -> Timestamp {
         match self {
             PurgeBy::Timestamp => horizon,
             PurgeBy::DeletionTime => Timestamp(i64::MIN + horizon.0.div_euclid(1_000_000).clamp(0, EXPIRY_MAX_S)),
@@ -45,13 +45,13 @@ impl PurgeBy {
 
 /// [`PurgeBy::is_older`] for a [`PurgeBy::digest_bound`].
 #[inline]
-pub(crate) fn is_below_bound(bound: Timestamp, timestamp: Timestamp, deleted_s: i64) -> bool {
+pub fn is_below_bound(bound: Timestamp, timestamp: Timestamp, deleted_s: i64) -> bool {
     if bound.0 <= DELETION_BOUND_MAX { deleted_s < bound.0 - i64::MIN } else { timestamp < bound }
 }
 
 /// The deletion time of an expired cell: as in Cassandra, the second in which it was written.
 #[inline]
-pub(crate) fn written_s(ttl_s: u32, expiry_s: i64) -> i64 {
+pub fn written_s(ttl_s: u32, expiry_s: i64) -> i64 {
     expiry_s.saturating_sub(i64::from(ttl_s))
 }
 

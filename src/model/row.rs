@@ -56,7 +56,7 @@ impl Row {
     }
 
     /// Every cell, as in [`Row::all_cells`].
-    pub(crate) fn all_cells_mut(&mut self) -> impl Iterator<Item = &mut Cell> {
+    pub fn all_cells_mut(&mut self) -> impl Iterator<Item = &mut Cell> {
         let cells = self.cells.iter_mut().map(|(_, cell)| cell);
         let elements = self.complex.iter_mut().flat_map(|(_, complex)| complex.cells.iter_mut().map(|(_, cell)| cell));
         cells.chain(elements)

@@ -63,7 +63,7 @@ impl TableId {
     }
 
     /// The stream number of a change log.
-    pub(crate) fn change_log_number(self) -> Option<u32> {
+    pub fn change_log_number(self) -> Option<u32> {
         let id = self.0.as_bytes();
         self.is_change_log().then(|| u32::from_be_bytes([(id[7] << 4) | (id[8] & 0x0f), id[9], id[10], id[11]]))
     }
@@ -74,7 +74,7 @@ impl TableId {
     }
 
     /// The keyspace of an internal table.
-    pub(crate) fn internal_keyspace(self) -> Option<KeyspaceId> {
+    pub fn internal_keyspace(self) -> Option<KeyspaceId> {
         self.is_internal().then(|| KeyspaceId(self.0.as_u128() as u32))
     }
 }
@@ -110,7 +110,7 @@ impl LiveColumns {
     }
 
     /// Whether the table has all columns from 1 to this one.
-    pub(crate) fn contains_all_up_to(&self, id: ColumnId) -> bool {
+    pub fn contains_all_up_to(&self, id: ColumnId) -> bool {
         self.ids.first() == Some(&ColumnId(1)) && self.ids.get((id.0 as usize).wrapping_sub(1)) == Some(&id)
     }
 }
@@ -251,6 +251,14 @@ impl Default for TableOptions {
 }
 
 impl Table {
+    /// The suffix of a staged table's name. No name that a user gives can contain `$`.
+    pub const STAGED_SUFFIX: &str = "$rewind";
+
+    /// Whether a rewind is loading this table to replace a live one.
+    pub fn is_staged(&self) -> bool {
+        self.name.ends_with(Table::STAGED_SUFFIX)
+    }
+
     /// Whether the columns outside the key are counters. Either all are, or none.
     pub fn has_counters(&self) -> bool {
         let is_cell = |column: &&Column| matches!(column.kind, ColumnKind::Static | ColumnKind::Regular);

@@ -7,13 +7,13 @@ use std::ops::RangeInclusive;
 use super::{InertValue, TableOptions};
 
 /// Has an effect from cluster level 4.
-pub(crate) const COMPRESSION: &str = "compression";
+pub const COMPRESSION: &str = "compression";
 
 /// Can be set from cluster level 4.
-pub(crate) const SPACE_GOAL: &str = "space_goal";
+pub const SPACE_GOAL: &str = "space_goal";
 
 /// Can be set from cluster level 4.
-pub(crate) const CHANGES_KEPT: &str = "changes_kept_s";
+pub const CHANGES_KEPT: &str = "changes_kept_s";
 
 /// The values of [`CHANGES_KEPT`] other than 0. Applying metadata entries depends on them.
 const CHANGES_KEPT_S: RangeInclusive<u32> = 5..=30 * 86_400;
@@ -23,7 +23,7 @@ const SPACE_GOALS: RangeInclusive<f64> = 1.1..=10.0;
 
 /// How blocks are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Compression {
+pub enum Compression {
     Off,
     #[default]
     Lz4,
@@ -51,7 +51,7 @@ impl Compression {
 }
 
 /// Whether a value of [`COMPRESSION`] chooses a compression, or the default with `'enabled': true`.
-pub(crate) fn is_understood(value: &InertValue) -> bool {
+pub fn is_understood(value: &InertValue) -> bool {
     let is_default = matches!(value, InertValue::Map(map) if map.len() == 1 && map.contains_key("enabled"));
     is_default || Compression::chosen_by(value).is_some()
 }
@@ -74,7 +74,7 @@ impl TableOptions {
     }
 
     /// The compression that the table selects; `None` if it leaves the choice to the store.
-    pub(crate) fn compression(&self) -> Option<Compression> {
+    pub fn compression(&self) -> Option<Compression> {
         Compression::chosen_by(self.inert.get(COMPRESSION)?)
     }
 }

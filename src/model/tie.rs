@@ -15,28 +15,28 @@ use super::{
 };
 
 /// A hash of a cell's row, place and timestamp. That of a counter omits the timestamp, which each increment changes.
-pub(crate) type CellId = u64;
+pub type CellId = u64;
 
 /// The key of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RowKey<'a> {
-    pub(crate) partition: &'a PartitionKey,
+pub struct RowKey<'a> {
+    pub partition: &'a PartitionKey,
     /// `None` for the static row.
-    pub(crate) clustering: Option<&'a ClusteringKey>,
+    pub clustering: Option<&'a ClusteringKey>,
 }
 
 /// A tie between replicas of type `R`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tie<R> {
-    pub(crate) cell: CellId,
-    pub(crate) column: ColumnId,
-    pub(crate) timestamp: Timestamp,
+pub struct Tie<R> {
+    pub cell: CellId,
+    pub column: ColumnId,
+    pub timestamp: Timestamp,
     /// The replicas whose value is not that of a majority of the cell's holders; all holders if there is none.
-    pub(crate) odd: Vec<R>,
+    pub odd: Vec<R>,
     /// The other holders.
-    pub(crate) majority: Vec<R>,
+    pub majority: Vec<R>,
     /// A hash of the greatest value; 0 for a counter.
-    pub(crate) winner: u64,
+    pub winner: u64,
     path: Option<Bytes>,
     /// The cell of one of the majority.
     agreed: Option<Cell>,
@@ -44,7 +44,7 @@ pub(crate) struct Tie<R> {
 
 impl<R> Tie<R> {
     /// Puts the majority's value into the row of an odd replica.
-    pub(crate) fn correct(&self, row: &mut Row) {
+    pub fn correct(&self, row: &mut Row) {
         let place = Place { column: self.column, path: self.path.as_ref() };
         let at = row.all_cells().position(|(other, _)| other == place);
         let (Some(at), Some(agreed)) = (at, &self.agreed) else { return };
@@ -62,7 +62,7 @@ impl<R> Tie<R> {
 
 impl RowKey<'_> {
     /// The ties between versions of this row, except in cells that some version overwrites or deletes.
-    pub(crate) fn ties<R: Copy>(self, versions: &[(R, Row)]) -> Vec<Tie<R>> {
+    pub fn ties<R: Copy>(self, versions: &[(R, Row)]) -> Vec<Tie<R>> {
         let merged = versions.iter().map(|(_, row)| row.clone()).fold(Row::default(), merge_rows);
 
         let mut ties = Vec::new();
@@ -115,10 +115,10 @@ impl RowKey<'_> {
 
 /// Hashes of one replica's values and counter shards, to find the repair data that ties with them.
 #[derive(Debug, Default)]
-pub(crate) struct HeldValues(BTreeMap<CellId, u64>);
+pub struct HeldValues(BTreeMap<CellId, u64>);
 
 impl HeldValues {
-    pub(crate) fn add(&mut self, key: RowKey<'_>, row: &Row) {
+    pub fn add(&mut self, key: RowKey<'_>, row: &Row) {
         for (place, cell) in row.all_cells() {
             let id = key.cell_id(place, cell);
             if let CellKind::Counter(counter) = &cell.kind {
@@ -130,7 +130,7 @@ impl HeldValues {
     }
 
     /// Removes the values and shards that tie with held ones. Returns whether there were any.
-    pub(crate) fn withhold_ties(&self, mutation: &mut Mutation) -> bool {
+    pub fn withhold_ties(&self, mutation: &mut Mutation) -> bool {
         let mut has_ties = false;
         let mut agrees = |id: CellId, hash: u64| {
             let agrees = self.0.get(&id).is_none_or(|held| *held == hash);
@@ -159,7 +159,7 @@ fn shard_id(counter: CellId, shard: &Shard) -> CellId {
 }
 
 /// Removes the values of these cells. Counters stay, because their other shards may be new.
-pub(crate) fn remove_values(mutation: &mut Mutation, cells: &[CellId]) {
+pub fn remove_values(mutation: &mut Mutation, cells: &[CellId]) {
     retain_cells(mutation, &mut |id, cell| value(cell).is_none() || !cells.contains(&id));
 }
 
@@ -176,7 +176,7 @@ fn retain_cells(mutation: &mut Mutation, stays: &mut dyn FnMut(CellId, &mut Cell
 }
 
 /// The row with a hash in place of each value. Such rows have the same ties.
-pub(crate) fn with_hashed_values(mut row: Row) -> Row {
+pub fn with_hashed_values(mut row: Row) -> Row {
     for cell in row.all_cells_mut() {
         if let CellKind::Live(value) | CellKind::Expiring { value, .. } = &mut cell.kind {
             *value = Bytes::copy_from_slice(&(fingerprint(value) as u64).to_le_bytes());

@@ -21,11 +21,11 @@ impl Timestamp {
 
 /// A Paxos commit may get its mutation ID until this long after its ballot, in microseconds. Once that time is
 /// reconciled, the commit is on all replicas or will never be.
-pub(crate) const COMMIT_WINDOW_US: i64 = 10_000_000;
+pub const COMMIT_WINDOW_US: i64 = 10_000_000;
 
 /// A Paxos round gives up this long after it has proposed a write, in microseconds. Much later, another proposer might
 /// have finished the write, and its proposal might be purged.
-pub(crate) const DOUBT_US_MAX: i64 = 60_000_000;
+pub const DOUBT_US_MAX: i64 = 60_000_000;
 
 /// The margin for comparing times from the clocks of two nodes, in microseconds. It is twice the 500 ms by which those
 /// clocks may differ.

@@ -59,7 +59,6 @@ pub(super) struct Deletions {
     pub(super) changes: BTreeMap<Bound, Option<Deletion>>,
 }
 
-wire_struct!(ColumnId { 0 });
 wire_struct!(Adaptation { columns, withheld });
 wire_struct!(Withheld { rows, deletions, elements });
 wire_struct!(Deletions { partition, changes });

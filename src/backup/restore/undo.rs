@@ -344,7 +344,8 @@ fn match_columns(
     here: &ClusterState,
 ) -> Result<(ColumnMatch, Option<Adaptation>), MergeError> {
     let removed = before.table_named(&old.keyspace, &old.table.name).map_or(&old.table, |table| &**table);
-    let matched = ColumnMatch::of_live((removed, before), (live, here))
+    let matched = here
+        .match_columns(live, removed, before)
         .map_err(|difference| MergeError::Incompatible { table: name.to_owned(), difference })?;
     let next_column = here.next_column(live.id).map_or(0, |column| column.0);
     // A column is known if the live table has or had its name. If it had neither that nor the ID, the column was not

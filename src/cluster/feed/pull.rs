@@ -110,8 +110,6 @@ wire_struct!(Mark { incarnation, count });
 wire_struct!(Pulled { epoch, wall, mark, changed, vnodes });
 wire_struct!(VnodeChanges { changes, told, rest, reconciled });
 wire_enum!(Rest { 0 => Nothing {}, 1 => From { stamp }, 2 => Unread {} });
-wire_struct!(Change { id, stamp, mutation });
-wire_struct!(MutationName { origin, incarnation, sequence });
 
 impl Wire for Pull {
     fn put(&self, out: &mut Vec<u8>) {

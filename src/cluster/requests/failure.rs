@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil_meta::ring::ReplicaList;
-use trefoil_model::{Column, Error, NodeId, PartitionKey};
+use trefoil_model::{Error, Invalid, NodeId, PartitionKey};
 
 use super::stamps::NoStamp;
 use crate::coordinator::{Consistency, FailureReason, ReadError, WriteError};

@@ -57,7 +57,7 @@ use std::sync::Arc;
 
 use trefoil_meta::metadata::ClusterState;
 
-pub(crate) use batch::archived_parts;
+pub use batch::archived_parts;
 pub use batch::{OpenBatch, open_batches};
 pub use dispatch::Deferred;
 pub use failure::{Cause, Effect, Failure};

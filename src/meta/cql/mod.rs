@@ -10,7 +10,7 @@
 //! and a column, and parsing resumes at the next statement.
 
 mod alter;
-pub(crate) mod classes;
+pub mod classes;
 mod compaction;
 pub mod constants;
 mod cursor;
@@ -31,7 +31,7 @@ mod view;
 pub use cursor::Cursor;
 pub use describe::{describe, describe_with_types};
 pub use problem::{Place, Problem, ProblemKind};
-pub(crate) use script::PROBLEMS_MAX;
+pub use script::PROBLEMS_MAX;
 pub use script::{Item, SCRIPT_MAX_BYTES, Script, Settings, parse};
 pub use statement::{Replication, Statement};
 

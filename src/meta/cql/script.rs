@@ -17,7 +17,7 @@ pub const SCRIPT_MAX_BYTES: usize = 4 << 20;
 /// The most statements in a script.
 const STATEMENTS_MAX: usize = 10_000;
 /// The most problems that are reported for a script.
-pub(crate) const PROBLEMS_MAX: usize = 100;
+pub const PROBLEMS_MAX: usize = 100;
 
 const ROLES: &str = "roles, users and permissions are not part of a schema; use `trefoil role` or `trefoil cql`";
 const SERVICE_LEVELS: &str = "service levels are not supported";
@@ -87,7 +87,7 @@ pub struct Script {
     /// The first 100 syntax errors.
     pub problems: Vec<Problem>,
     /// The subjects, as in [`Statement::subject`], of the statements that could not be parsed.
-    pub(crate) unparsed: BTreeSet<(String, String)>,
+    pub unparsed: BTreeSet<(String, String)>,
 }
 
 impl Script {

@@ -55,7 +55,7 @@ impl<'a> Aftermath<'a> {
     }
 
     /// Whether the history no longer reaches back to the removal, so that the other answers may be incomplete.
-    pub(crate) fn is_forgotten(&self) -> bool {
+    pub fn is_forgotten(&self) -> bool {
         matches!(self.source, Source::Events { is_forgotten: true, .. })
     }
 
@@ -65,7 +65,7 @@ impl<'a> Aftermath<'a> {
     }
 
     /// The newest later removal of a table whose rows and deletions are not back.
-    pub(crate) fn open_removal(&self, table: &str) -> Option<Removal> {
+    pub fn open_removal(&self, table: &str) -> Option<Removal> {
         let keyspace = self.removal.keyspace.as_str();
 
         // A rewind may have discarded what earlier undos brought back.
@@ -96,7 +96,7 @@ impl<'a> Aftermath<'a> {
     }
 
     /// When partitions of a table were rewound to a time after the removal.
-    pub(crate) fn partition_rewind(&self, table: &str) -> Option<Stamp> {
+    pub fn partition_rewind(&self, table: &str) -> Option<Stamp> {
         let keyspace = self.removal.keyspace.as_str();
         let recorded = self.later.iter().find_map(|record| match record.fact {
             Fact::PartitionRewind { to } if to >= self.removed_in && record.concerns(keyspace, table) => {

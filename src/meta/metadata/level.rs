@@ -95,9 +95,20 @@ impl Entry {
     }
 }
 
-impl Level {
+/// What a level refuses. Applying an old entry makes the same checks as the build that proposed it.
+pub(super) trait Admission {
     /// Refuses `feature`, which needs the level `needed`, if the cluster is below that level.
-    pub(super) fn require(self, needed: Level, feature: &str) -> Result<(), Refusal> {
+    fn require(self, needed: Level, feature: &str) -> Result<(), Refusal>;
+
+    /// Refuses a column that needs a higher level. Entries only name user-defined types, so `ty` is resolved first.
+    fn admit_column(self, subject: &str, kind: ColumnKind, ty: &Type) -> Result<(), Refusal>;
+
+    /// Refuses the name of a user-defined type if it needs a higher level.
+    fn admit_type_name(self, subject: &str, name: &str) -> Result<(), Refusal>;
+}
+
+impl Admission for Level {
+    fn require(self, needed: Level, feature: &str) -> Result<(), Refusal> {
         if self >= needed {
             return Ok(());
         }
@@ -109,17 +120,14 @@ impl Level {
         Err(Refusal::new(Reason::Level, feature, explanation))
     }
 
-    /// Refuses a column that needs a higher level. Entries only name user-defined types, so this is checked when one is
-    /// applied, with a resolved `ty`; older builds refuse the same entries.
-    pub(super) fn admit_column(self, subject: &str, kind: ColumnKind, ty: &Type) -> Result<(), Refusal> {
+    fn admit_column(self, subject: &str, kind: ColumnKind, ty: &Type) -> Result<(), Refusal> {
         if matches!(kind, ColumnKind::PartitionKey | ColumnKind::Clustering(_)) && has_decimal(ty) {
             return self.require(Level::THREE, &format!("{subject} (a decimal in the primary key)"));
         }
         Ok(())
     }
 
-    /// Refuses the name of a user-defined type if it needs a higher level.
-    pub(super) fn admit_type_name(self, subject: &str, name: &str) -> Result<(), Refusal> {
+    fn admit_type_name(self, subject: &str, name: &str) -> Result<(), Refusal> {
         if validate::is_identifier(name) {
             return Ok(());
         }

@@ -124,6 +124,8 @@ pub struct Epoch {
     pub index: u64,
 }
 
+trefoil_model::wire_struct!(Epoch { generation, index });
+
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.generation, self.index)

@@ -288,7 +288,7 @@ impl Ring {
 
     /// The replicas that a keyspace gets if it asks for `factor` in a region. The factor is lowered to the number of
     /// zones only where that puts a replica on every node: three nodes in one zone must not silently hold one copy.
-    pub(crate) fn attainable_factor(&self, region: &str, factor: u32) -> Option<u32> {
+    pub fn attainable_factor(&self, region: &str, factor: u32) -> Option<u32> {
         let zones = self.zones_in(region);
         let nodes = self.data_nodes().filter(|node| node.zone.region == region).count();
         (factor <= zones || nodes == zones as usize).then_some(factor.min(zones))

@@ -53,7 +53,7 @@ impl CheckedRecord {
     }
 
     /// Encodes a record around a mutation that was encoded here, or checked before.
-    pub(crate) fn around(
+    pub fn around(
         name: MutationName,
         keyspace: KeyspaceId,
         stamp: Stamp,
@@ -65,7 +65,7 @@ impl CheckedRecord {
     }
 
     /// As [`CheckedRecord::around`], for a part of a logged batch. Needs cluster level 3.
-    pub(crate) fn batch_part(
+    pub fn batch_part(
         name: MutationName,
         keyspace: KeyspaceId,
         stamp: Stamp,
@@ -91,25 +91,25 @@ impl CheckedRecord {
     }
 
     /// Whether it is tagged as a part of a logged batch.
-    pub(crate) fn is_batch_part(&self) -> bool {
+    pub fn is_batch_part(&self) -> bool {
         record::tags(&self.bytes) == BATCH_PART_TAGS
     }
 
     /// The record with another mutation, tagged as a raised write. It needs a new mutation ID before it is logged, and
     /// cluster level 7.
-    pub(crate) fn raised(&self, mutation: &[u8]) -> Result<CheckedRecord> {
+    pub fn raised(&self, mutation: &[u8]) -> Result<CheckedRecord> {
         CheckedRecord::trusted(record::with_body(&self.bytes, RAISED_TAGS, mutation))
     }
 
     /// Whether it is tagged as a raised write.
     #[inline]
-    pub(crate) fn is_raised(&self) -> bool {
+    pub fn is_raised(&self) -> bool {
         self.mutation_at > HEADER_BYTES && record::tags(&self.bytes) == RAISED_TAGS
     }
 
     /// The record's role in a conditional write, if it has one.
     #[inline]
-    pub(crate) fn paxos_tag(&self) -> Option<PaxosTag> {
+    pub fn paxos_tag(&self) -> Option<PaxosTag> {
         (self.mutation_at > HEADER_BYTES).then(|| PaxosTag::find(record::tags(&self.bytes))).flatten()
     }
 
@@ -130,7 +130,7 @@ impl CheckedRecord {
     }
 
     /// The same record for another table of its keyspace. It needs a new mutation ID before it is logged.
-    pub(crate) fn for_table(&self, table: TableId) -> CheckedRecord {
+    pub fn for_table(&self, table: TableId) -> CheckedRecord {
         let (head, mutation) = self.bytes.split_at(self.mutation_at);
         let bytes = [head, &super::mutation::for_table(mutation, table)[..]].concat().into();
         CheckedRecord { bytes, table, ..self.clone() }
@@ -180,7 +180,7 @@ impl CheckedRecord {
     }
 
     /// The bytes of the mutation.
-    pub(crate) fn encoded_mutation(&self) -> &[u8] {
+    pub fn encoded_mutation(&self) -> &[u8] {
         &self.bytes[self.mutation_at..]
     }
 

@@ -20,9 +20,9 @@ mod zstd_writer;
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
-pub(crate) use self::delta::{put_delta, read_delta};
-pub(crate) use self::dictionary::Dictionary;
-pub(crate) use self::small_blocks::SmallBlocks;
+pub use self::delta::{put_delta, read_delta};
+pub use self::dictionary::Dictionary;
+pub use self::small_blocks::SmallBlocks;
 use self::small_blocks::{LargeBlock, SmallBlockWriter};
 use self::zstd_writer::ZstdWriter;
 use super::varint::{Cursor, put_varint};
@@ -36,7 +36,7 @@ const TRANSPOSED: u8 = 3;
 const WITH_DICTIONARY: u8 = 4;
 
 /// A body is at most this many times as long as its block. lz4 cannot exceed that, and zstd is not allowed to.
-pub(crate) const RATIO_MAX: usize = 256;
+pub const RATIO_MAX: usize = 256;
 
 /// A [`Compressor`] judges blocks from this size on, in bytes. Smaller ones say little about the data.
 const JUDGED_BYTES_MIN: usize = 4 << 10;
@@ -51,7 +51,7 @@ const SKIPPED_MAX: u32 = 7;
 
 /// Writes the consecutive blocks of a file, and spends little on data that does not compress.
 #[derive(Default)]
-pub(crate) struct Compressor {
+pub struct Compressor {
     compression: Compression,
     zstd: ZstdWriter,
     small: Option<SmallBlockWriter>,
@@ -62,29 +62,29 @@ pub(crate) struct Compressor {
 }
 
 impl Compressor {
-    pub(crate) fn new(compression: Compression) -> Compressor {
+    pub fn new(compression: Compression) -> Compressor {
         Compressor { compression, ..Compressor::default() }
     }
 
     /// Allows small zstd blocks, with a dictionary that the caller must store.
-    pub(crate) fn with_small_blocks(self, rules: Option<SmallBlocks>) -> Compressor {
+    pub fn with_small_blocks(self, rules: Option<SmallBlocks>) -> Compressor {
         Compressor { small: rules.map(SmallBlockWriter::new), ..self }
     }
 
     /// The size at which the next block is full, if it is to be small.
     #[inline]
-    pub(crate) fn small_block_bytes(&self) -> Option<usize> {
+    pub fn small_block_bytes(&self) -> Option<usize> {
         self.small.as_ref()?.block_bytes()
     }
 
     /// The dictionary that the blocks so far need.
-    pub(crate) fn dictionary(&self) -> Option<&Bytes> {
+    pub fn dictionary(&self) -> Option<&Bytes> {
         self.small.as_ref()?.dictionary()
     }
 
     /// Notes that a row or log record begins at this offset of the next body. Offsets must ascend.
     #[inline]
-    pub(crate) fn begin_row(&mut self, offset: usize) {
+    pub fn begin_row(&mut self, offset: usize) {
         if self.compression == Compression::Zstd {
             self.starts.push(offset);
         }
@@ -92,7 +92,7 @@ impl Compressor {
 
     /// Whether an encoded block of another file may be copied into this one. If it needs that file's `dictionary`,
     /// this file takes the dictionary over, unless it already has another.
-    pub(crate) fn accepts(&mut self, block: &[u8], dictionary: Option<&Dictionary>) -> bool {
+    pub fn accepts(&mut self, block: &[u8], dictionary: Option<&Dictionary>) -> bool {
         match (block.first().copied(), &mut self.small, dictionary) {
             (Some(STORED | LZ4), ..) => true,
             (Some(WITH_DICTIONARY), Some(small), Some(dictionary)) => small.adopt(dictionary.bytes()),
@@ -102,12 +102,12 @@ impl Compressor {
     }
 
     /// Appends `body` as a block.
-    pub(crate) fn put(&mut self, out: &mut Vec<u8>, body: &[u8]) {
+    pub fn put(&mut self, out: &mut Vec<u8>, body: &[u8]) {
         self.put_indexed(out, body, 0);
     }
 
     /// Like `put`, for a file in which each block costs `overhead_bytes` apart from its rows.
-    pub(crate) fn put_indexed(&mut self, out: &mut Vec<u8>, body: &[u8], overhead_bytes: usize) {
+    pub fn put_indexed(&mut self, out: &mut Vec<u8>, body: &[u8], overhead_bytes: usize) {
         let start = out.len();
         match self.compression {
             Compression::Off => put_stored(out, body),
@@ -178,12 +178,12 @@ pub fn read_block(block: Bytes, max_bytes: usize) -> Result<Bytes> {
 }
 
 /// Whether a block can be read only with the dictionary of its SSTable.
-pub(crate) fn needs_dictionary(block: &[u8]) -> bool {
+pub fn needs_dictionary(block: &[u8]) -> bool {
     block.first() == Some(&WITH_DICTIONARY)
 }
 
 /// Like `read_block`, for a block that may need a dictionary.
-pub(crate) fn read_block_with(block: Bytes, dictionary: Option<&Dictionary>, max_bytes: usize) -> Result<Bytes> {
+pub fn read_block_with(block: Bytes, dictionary: Option<&Dictionary>, max_bytes: usize) -> Result<Bytes> {
     match Packed::read(&block, dictionary, max_bytes)? {
         Packed::Stored(body) => Ok(block.slice_ref(body)),
         Packed::Compressed(packed) => {
@@ -195,7 +195,7 @@ pub(crate) fn read_block_with(block: Bytes, dictionary: Option<&Dictionary>, max
 }
 
 /// The bytes that `read_block` would allocate, according to the block's header.
-pub(crate) fn decompressed_bytes(block: &[u8]) -> usize {
+pub fn decompressed_bytes(block: &[u8]) -> usize {
     let mut cursor = Cursor::new("block", block);
     match (cursor.u8(), cursor.varint()) {
         (Ok(kind), Ok(length)) if kind != STORED => usize::try_from(length).unwrap_or(usize::MAX),
@@ -204,7 +204,7 @@ pub(crate) fn decompressed_bytes(block: &[u8]) -> usize {
 }
 
 /// Like `read_block_with`, but replaces the contents of the existing buffer `body`.
-pub(crate) fn read_block_into(
+pub fn read_block_into(
     block: &[u8],
     dictionary: Option<&Dictionary>,
     max_bytes: usize,

@@ -35,13 +35,14 @@ pub mod skim;
 pub mod tag;
 pub mod types;
 pub mod varint;
-pub(crate) mod vnode_set;
-pub(crate) mod wire;
+pub mod vnode_set;
+pub mod wire;
+mod wire_types;
 
 pub use checked::CheckedRecord;
 pub use record::{Record, RecordKind};
 pub use row::EncodedRow;
-pub(crate) use tag::{PaxosTag, Reversal, RevertedColumns};
+pub use tag::{PaxosTag, Reversal, RevertedColumns};
 
 #[cfg(test)]
 mod tests;

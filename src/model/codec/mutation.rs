@@ -79,21 +79,21 @@ fn put_head(mutation: &Mutation, out: &mut Vec<u8>) {
 
 /// The encoded rows of a mutation that is too large to hold decoded.
 #[derive(Debug, Default)]
-pub(crate) struct RowList {
+pub struct RowList {
     count: u64,
     bytes: Vec<u8>,
 }
 
 impl RowList {
     /// Appends a row. Keys must strictly ascend.
-    pub(crate) fn push(&mut self, key: &ClusteringKey, row: &EncodedRow) {
+    pub fn push(&mut self, key: &ClusteringKey, row: &EncodedRow) {
         self.count += 1;
         put_bytes(&mut self.bytes, key.bytes());
         put_bytes(&mut self.bytes, row.bytes());
     }
 
     /// The encoding of `head`, which has neither rows nor ranges, with these rows.
-    pub(crate) fn into_mutation(self, head: &Mutation) -> Bytes {
+    pub fn into_mutation(self, head: &Mutation) -> Bytes {
         let mut out = Vec::with_capacity(usual_bytes(head) + self.bytes.len());
         put_head(head, &mut out);
         put_varint(&mut out, self.count);
@@ -135,7 +135,7 @@ pub fn decode_mutation(bytes: Bytes) -> Result<MutationParts> {
 }
 
 /// Decodes a mutation with its rows, and keeps only the `live` columns.
-pub(crate) fn unpack_mutation(bytes: Bytes, live: &LiveColumns) -> Result<Mutation> {
+pub fn unpack_mutation(bytes: Bytes, live: &LiveColumns) -> Result<Mutation> {
     let rest_of = |row: EncodedRow| -> Result<Option<Row>> {
         let mut row = row.decode()?;
         row.retain_columns(live);
@@ -157,7 +157,7 @@ pub fn table_of(bytes: &[u8]) -> Result<TableId> {
 }
 
 /// A copy of a checked mutation that belongs to `table`.
-pub(crate) fn for_table(mutation: &[u8], table: TableId) -> Bytes {
+pub fn for_table(mutation: &[u8], table: TableId) -> Bytes {
     [table.0.as_bytes().as_slice(), &mutation[TABLE_BYTES..]].concat().into()
 }
 

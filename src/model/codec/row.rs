@@ -26,11 +26,11 @@
 //! order. Times in seconds (expiry, ldt: local deletion time) are 0..=2^32-1, and a TTL is 1..=630,720,000. A timestamp
 //! difference may need all 64 bits. Kinds 6 and 7 are reserved.
 
-pub(crate) mod inserted;
+pub mod inserted;
 mod merge;
-pub(crate) mod select;
+pub mod select;
 mod shards;
-pub(crate) mod values;
+pub mod values;
 pub mod view;
 
 use bytes::Bytes;
@@ -235,7 +235,7 @@ impl Touch {
 }
 
 /// As [`EncodedRow::without_dropped`], for the bytes of a row.
-pub(crate) fn without_dropped(row: &[u8], live: &LiveColumns) -> Result<Touch> {
+pub fn without_dropped(row: &[u8], live: &LiveColumns) -> Result<Touch> {
     for part in RowView::new(row)?.parts {
         if let Part::Cell(CellView { column, .. }) | Part::Complex { column, .. } = part?
             && !live.contains(column)
@@ -277,7 +277,7 @@ pub(super) fn last_column(row: &[u8]) -> Result<Option<ColumnId>> {
 }
 
 /// Whether an encoded row has neither a marker nor a deletion, as a static row must.
-pub(crate) fn may_be_static(row: &[u8]) -> bool {
+pub fn may_be_static(row: &[u8]) -> bool {
     row.first().is_some_and(|flags| flags & (HAS_MARKER | HAS_DELETION) == 0)
 }
 
@@ -325,7 +325,7 @@ pub(super) fn put_row(out: &mut Vec<u8>, row: &Row) {
 }
 
 /// Appends the encoding of a row that has one value without a TTL, and no marker.
-pub(crate) fn put_single_value(out: &mut Vec<u8>, column: ColumnId, timestamp: Timestamp, value: &[u8]) {
+pub fn put_single_value(out: &mut Vec<u8>, column: ColumnId, timestamp: Timestamp, value: &[u8]) {
     put_head(out, timestamp, None, None, false);
     put_varint(out, 1);
     put_varint(out, u64::from(column.0));

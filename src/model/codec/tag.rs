@@ -33,7 +33,7 @@ pub(super) const RAISED_TAGS: &[u8] = &[6, 0];
 
 /// The part that a record plays in Paxos. Such a record is synced in every table, and never gets a second mutation ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PaxosTag {
+pub enum PaxosTag {
     /// It applies a proposal that was chosen.
     Commit,
     /// It stores a proposal for this table. A replica acknowledges it only if it has promised no later ballot.
@@ -86,6 +86,13 @@ pub struct Reversal {
     pub columns: RevertedColumns,
 }
 
+impl Reversal {
+    /// Whether a write with this HLC timestamp lies in the reverted window.
+    pub fn spans(&self, stamp: Stamp) -> bool {
+        self.since < stamp && stamp <= self.until
+    }
+}
+
 /// Whole mutations, or only their cells in some columns. The latter needs cluster level 6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevertedColumns([u32; RevertedColumns::MAX]);
@@ -111,7 +118,7 @@ impl RevertedColumns {
 
     /// Whether a column is selected. `None` stands for the rest of a mutation, which only [`RevertedColumns::ALL`]
     /// selects.
-    pub(crate) fn covers(self, column: Option<ColumnId>) -> bool {
+    pub fn covers(self, column: Option<ColumnId>) -> bool {
         self == RevertedColumns::ALL || self.named().any(|named| Some(named) == column)
     }
 }

@@ -43,7 +43,7 @@ pub fn put_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
 
 /// Like `put_prefixed`, for a body of about `expected_bytes`. It is moved only if its length needs a longer or a
 /// shorter prefix than the expected one.
-pub(crate) fn put_prefixed_about(out: &mut Vec<u8>, expected_bytes: usize, body: impl FnOnce(&mut Vec<u8>)) {
+pub fn put_prefixed_about(out: &mut Vec<u8>, expected_bytes: usize, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     put_varint(out, expected_bytes as u64);
     let body_start = out.len();

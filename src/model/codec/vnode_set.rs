@@ -15,7 +15,7 @@ impl VnodeSet {
     }
 
     /// The first and the last vnode of each run of consecutive ones, ascending.
-    pub(crate) fn runs(&self) -> impl Iterator<Item = (Vnode, Vnode)> {
+    pub fn runs(&self) -> impl Iterator<Item = (Vnode, Vnode)> {
         let mut end = 0;
         std::iter::from_fn(move || {
             let first = self.first_from(Vnode(end))?;
@@ -42,24 +42,24 @@ impl VnodeSet {
     }
 
     /// The vnodes of this set from `first` to `last`, inclusive.
-    pub(crate) fn between(&self, first: Vnode, last: Vnode) -> VnodeSet {
+    pub fn between(&self, first: Vnode, last: Vnode) -> VnodeSet {
         VnodeSet::from_runs(self.runs().map(|run| (run.0.max(first).0, run.1.min(last).0)))
     }
 
-    pub(crate) fn len(&self) -> u32 {
+    pub fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn contains(&self, vnode: Vnode) -> bool {
+    pub fn contains(&self, vnode: Vnode) -> bool {
         self.0.get(vnode.0 as usize / 64).is_some_and(|word| word >> (vnode.0 % 64) & 1 == 1)
     }
 
     /// The lowest vnode that is not below `from`.
-    pub(crate) fn first_from(&self, from: Vnode) -> Option<Vnode> {
+    pub fn first_from(&self, from: Vnode) -> Option<Vnode> {
         let mut at = from.0 as usize / 64;
         let mut word = *self.0.get(at)? & (u64::MAX << (from.0 % 64));
         while word == 0 {
@@ -69,38 +69,38 @@ impl VnodeSet {
         Some(Vnode(at as u32 * 64 + word.trailing_zeros()))
     }
 
-    pub(crate) fn insert(&mut self, vnode: Vnode) {
+    pub fn insert(&mut self, vnode: Vnode) {
         let at = vnode.0 as usize / 64;
         self.0.resize(self.0.len().max(at + 1), 0);
         self.0[at] |= 1 << (vnode.0 % 64);
     }
 
-    pub(crate) fn add(&mut self, other: &VnodeSet) {
+    pub fn add(&mut self, other: &VnodeSet) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
         for (own, other) in self.0.iter_mut().zip(&other.0) {
             *own |= other;
         }
     }
 
-    pub(crate) fn remove(&mut self, other: &VnodeSet) {
+    pub fn remove(&mut self, other: &VnodeSet) {
         for (own, other) in self.0.iter_mut().zip(&other.0) {
             *own &= !other;
         }
         self.0.truncate(self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1));
     }
 
-    pub(crate) fn without(&self, other: &VnodeSet) -> VnodeSet {
+    pub fn without(&self, other: &VnodeSet) -> VnodeSet {
         let mut rest = self.clone();
         rest.remove(other);
         rest
     }
 
-    pub(crate) fn intersection(&self, other: &VnodeSet) -> VnodeSet {
+    pub fn intersection(&self, other: &VnodeSet) -> VnodeSet {
         self.without(&self.without(other))
     }
 
     /// The lowest `count` vnodes.
-    pub(crate) fn lowest(&self, count: u32) -> VnodeSet {
+    pub fn lowest(&self, count: u32) -> VnodeSet {
         self.iter().take(count as usize).collect()
     }
 }

@@ -14,10 +14,10 @@ use crate::cold::CollectMap;
 use crate::{Bound, ClusteringKey, KeyspaceId, NodeId, PartitionKey, Result, Row, Stamp, TableId, Token, Vnode};
 
 /// The most items in a list, set or map.
-pub(crate) const LIST_ITEMS_MAX: usize = 1 << 19;
+pub const LIST_ITEMS_MAX: usize = 1 << 19;
 
 /// A value with an encoding of at least one byte.
-pub(crate) trait Wire: Sized {
+pub trait Wire: Sized {
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
 
@@ -177,7 +177,7 @@ impl<T: Wire> Wire for Vec<T> {
 }
 
 /// The error for a list of more than [`LIST_ITEMS_MAX`] items.
-pub(crate) fn too_long(reader: &Reader) -> crate::Error {
+pub fn too_long(reader: &Reader) -> crate::Error {
     reader.corrupt(format!("a list has more than {LIST_ITEMS_MAX} entries")).into()
 }
 

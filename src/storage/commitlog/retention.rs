@@ -66,7 +66,7 @@ impl CommitLog {
     }
 
     /// Retains the segments from a position on for a local reader, within the same limit as for other replicas.
-    pub(crate) fn set_followed(&mut self, followed: Option<Position>) {
+    pub fn set_followed(&mut self, followed: Option<Position>) {
         self.followed = followed;
     }
 

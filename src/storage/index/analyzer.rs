@@ -1,7 +1,7 @@
 //! How an index transforms text before it is compared.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use trefoil_model::{Index, Type};
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
@@ -55,7 +55,7 @@ impl Analyzer {
                 let text = String::from_utf8_lossy(value);
                 text.split(delimiter).filter(|piece| !piece.is_empty()).map(|piece| self.fold_text(piece)).collect()
             }
-            _ => smallvec![self.fold(ty, value)],
+            _ => SmallVec::from([self.fold(ty, value)]),
         }
     }
 

@@ -11,7 +11,7 @@ use super::{Predicate, Test};
 
 /// A column, and where its values are stored.
 #[derive(Debug)]
-pub(crate) struct ColumnReader {
+pub struct ColumnReader {
     pub(crate) id: ColumnId,
     pub(crate) ty: Type,
     place: Place,
@@ -28,7 +28,7 @@ enum Place {
 
 impl ColumnReader {
     /// `None` if the table has no such column.
-    pub(crate) fn of(table: &Table, id: ColumnId) -> Option<ColumnReader> {
+    pub fn of(table: &Table, id: ColumnId) -> Option<ColumnReader> {
         let column = table.column_by_id(id)?;
         let place = match column.kind {
             ColumnKind::PartitionKey => {
@@ -50,7 +50,7 @@ impl ColumnReader {
     }
 
     /// Whether a partition has one value of the column, rather than each row.
-    pub(crate) fn is_per_partition(&self) -> bool {
+    pub fn is_per_partition(&self) -> bool {
         matches!(self.place, Place::Partition(..) | Place::Static)
     }
 
@@ -61,13 +61,7 @@ impl ColumnReader {
     }
 
     /// Whether the entry at `at` can make its row or partition match. `row` is the entry's row or static row.
-    pub(crate) fn matches(
-        &self,
-        predicate: &Predicate,
-        at: KeyRef<'_>,
-        row: Option<&[u8]>,
-        now_s: i64,
-    ) -> Result<bool> {
+    pub fn matches(&self, predicate: &Predicate, at: KeyRef<'_>, row: Option<&[u8]>, now_s: i64) -> Result<bool> {
         if !self.ty.is_complex() {
             return predicate.accepts(&self.ty, self.value(at, row, now_s)?.as_ref());
         }

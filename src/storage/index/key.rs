@@ -11,22 +11,22 @@ use bytes::Bytes;
 use trefoil_model::{PartitionKey, Token};
 
 /// The `row` of a partition's header.
-pub(crate) const HEADER: &[u8] = &[];
+pub const HEADER: &[u8] = &[];
 
 /// The `row` of a partition as a whole. It sorts last, so a page that ends inside the partition has not passed it.
-pub(crate) const WHOLE: &[u8] = &[0xff];
+pub const WHOLE: &[u8] = &[0xff];
 
 /// A borrowed position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KeyRef<'a> {
-    pub(crate) token: Token,
-    pub(crate) partition: &'a [u8],
-    pub(crate) row: &'a [u8],
+pub struct KeyRef<'a> {
+    pub token: Token,
+    pub partition: &'a [u8],
+    pub row: &'a [u8],
 }
 
 /// An owned position. Clones share its memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Key {
+pub struct Key {
     token: Token,
     bytes: Arc<[u8]>,
     partition_len: usize,
@@ -38,7 +38,7 @@ impl<'a> KeyRef<'a> {
     }
 
     /// The position before all partitions with this token.
-    pub(crate) fn before(token: Token) -> KeyRef<'a> {
+    pub fn before(token: Token) -> KeyRef<'a> {
         KeyRef { token, partition: &[], row: HEADER }
     }
 
@@ -47,7 +47,7 @@ impl<'a> KeyRef<'a> {
         Key { token: self.token, bytes, partition_len: self.partition.len() }
     }
 
-    pub(crate) fn partition_key(self) -> PartitionKey {
+    pub fn partition_key(self) -> PartitionKey {
         PartitionKey::with_token(self.token, Bytes::copy_from_slice(self.partition))
     }
 

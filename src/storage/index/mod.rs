@@ -27,15 +27,15 @@ pub use similarity::Similarity;
 
 // Stored indexes.
 pub use addresses::{put_addresses, read_addresses};
-pub(crate) use column::ColumnReader;
+pub use column::ColumnReader;
 pub(crate) use definition::{Definition, Lookup, TermSpan};
-pub(crate) use key::{HEADER, Key, KeyRef, WHOLE};
+pub use key::{HEADER, Key, KeyRef, WHOLE};
 pub(crate) use terms::put_escaped;
 
 // Vector search over codes.
 pub(crate) use codes::CodeScorer;
-pub(crate) use shortlist::{Rank, Ranked, Shortlist, ShortlistBuilder};
+pub use shortlist::{Rank, Ranked, Shortlist, ShortlistBuilder};
 
 // Materialized views.
-pub(crate) use view_keys::{RowKey, TOKEN_BYTES, ViewKeys, base_token};
-pub(crate) use view_range::{ViewRange, ViewTerms};
+pub use view_keys::{RowKey, TOKEN_BYTES, ViewKeys, base_token};
+pub use view_range::{ViewRange, ViewTerms};

@@ -52,7 +52,7 @@ pub struct Near {
     /// The bits of the float that a score must exceed.
     pub(crate) threshold_bits: u32,
     /// Set if only this many of the nearest rows that pass the whole filter are needed. It is not sent to replicas.
-    pub(crate) count: Option<u32>,
+    pub count: Option<u32>,
 }
 
 /// One end of a range.
@@ -85,7 +85,7 @@ impl Predicate {
 
     /// Like `accepts`, for a value that is not null. Only tests that split the value call `to_owned`.
     #[inline]
-    pub(crate) fn accepts_value(&self, ty: &Type, found: &[u8], to_owned: impl FnOnce() -> Bytes) -> Result<bool> {
+    pub fn accepts_value(&self, ty: &Type, found: &[u8], to_owned: impl FnOnce() -> Bytes) -> Result<bool> {
         let is_within = |limit: &Option<Limit>, side| {
             limit.as_ref().is_none_or(|limit| limit.admits(compare_numerically(ty, found, &limit.value), side))
         };
@@ -120,7 +120,7 @@ impl Predicate {
     }
 
     /// Whether the test applies to a column of type `ty`, and all its values are valid.
-    pub(crate) fn fits(&self, ty: &Type) -> bool {
+    pub fn fits(&self, ty: &Type) -> bool {
         let is = |ty: &Type, bytes: &Bytes| value::validate(ty, bytes).is_ok();
         match (&self.test, ty) {
             (Test::OneOf(_) | Test::Range { .. }, _) | (Test::Like(..), Type::Text | Type::Ascii) => {
@@ -183,7 +183,7 @@ impl Limit {
 
 impl Near {
     /// The score of a vector that passes.
-    pub(crate) fn admit(&self, found: &[u8]) -> Option<f32> {
+    pub fn admit(&self, found: &[u8]) -> Option<f32> {
         self.similarity.score(&self.vector, found).filter(|score| *score > f32::from_bits(self.threshold_bits))
     }
 }

@@ -11,27 +11,27 @@ const KEY_BYTES_MAX: usize = 1 << 20;
 
 /// A score as an integer. Higher scores come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Rank(u32);
+pub struct Rank(u32);
 
 /// A row, and the rank of one of its vectors.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ranked {
-    pub(crate) rank: Rank,
-    pub(crate) key: Candidate,
+pub struct Ranked {
+    pub rank: Rank,
+    pub key: Candidate,
 }
 
 /// The best entries of all that were offered.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Shortlist {
-    pub(crate) best: BTreeSet<Ranked>,
+pub struct Shortlist {
+    pub best: BTreeSet<Ranked>,
     /// No entry that was left out comes before this one. `None` if none was left out.
-    pub(crate) rest: Option<Ranked>,
+    pub rest: Option<Ranked>,
 }
 
 /// Fills a [`Shortlist`] up to a number of entries.
-pub(crate) struct ShortlistBuilder {
-    pub(crate) list: Shortlist,
-    pub(crate) limit: u32,
+pub struct ShortlistBuilder {
+    pub list: Shortlist,
+    pub limit: u32,
     key_bytes: usize,
 }
 
@@ -41,7 +41,7 @@ wire_struct!(Shortlist { best, rest });
 
 impl Rank {
     /// `score` is not NaN. Both zeros have the same rank.
-    pub(crate) fn of(score: f32) -> Rank {
+    pub fn of(score: f32) -> Rank {
         Rank(if score < 0.0 { score.to_bits() } else { i32::MAX as u32 - score.abs().to_bits() })
     }
 }
@@ -63,7 +63,7 @@ impl ShortlistBuilder {
     /// The most entries of any shortlist.
     const LIMIT_MAX: u32 = 8_192;
 
-    pub(crate) fn new(limit: u32) -> ShortlistBuilder {
+    pub fn new(limit: u32) -> ShortlistBuilder {
         ShortlistBuilder { list: Shortlist::default(), limit: limit.min(Self::LIMIT_MAX), key_bytes: 0 }
     }
 
@@ -86,7 +86,7 @@ impl ShortlistBuilder {
         }
     }
 
-    pub(crate) fn merge(&mut self, other: Shortlist) {
+    pub fn merge(&mut self, other: Shortlist) {
         for entry in other.best {
             self.offer(entry);
         }

@@ -32,20 +32,20 @@ const VERSION: u8 = 0x81;
 const TERMS_VERSION: u8 = 2;
 
 /// The length of the token with which a term starts.
-pub(crate) const TOKEN_BYTES: usize = 9;
+pub const TOKEN_BYTES: usize = 9;
 
 /// A primary key, of a table or of a view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RowKey {
-    pub(crate) partition: PartitionKey,
-    pub(crate) clustering: ClusteringKey,
+pub struct RowKey {
+    pub partition: PartitionKey,
+    pub clustering: ClusteringKey,
 }
 
 /// The keys of a view and of its table.
 #[derive(Debug)]
-pub(crate) struct ViewKeys {
+pub struct ViewKeys {
     /// A hash of the key's columns and order, by which commands and paging states name the view.
-    pub(crate) hash: u64,
+    pub hash: u64,
     base: KeyTypes,
     own: KeyTypes,
     /// For each of the view's key columns, its position in the table's key; the added column counts as the last.
@@ -103,7 +103,7 @@ impl KeyTypes {
 
 impl ViewKeys {
     /// Derives the keys of a view that fits its table, as the views in the cluster state do.
-    pub(crate) fn of(table: &Table, view: &View) -> ViewKeys {
+    pub fn of(table: &Table, view: &View) -> ViewKeys {
         let shown = view.as_table(table);
         let base = KeyTypes::of(table);
         let mut own = KeyTypes::of(&shown);
@@ -135,7 +135,7 @@ impl ViewKeys {
     }
 
     /// The regular column that the view adds to the key.
-    pub(crate) fn added_column(&self) -> Option<ColumnId> {
+    pub fn added_column(&self) -> Option<ColumnId> {
         self.added.as_ref().map(|column| column.id)
     }
 
@@ -154,7 +154,7 @@ impl ViewKeys {
     }
 
     /// The term of a merged entry that is live at `now_s`. With `only`, the added column must have that value.
-    pub(crate) fn live_term(
+    pub fn live_term(
         &self,
         at: KeyRef<'_>,
         row: Option<&[u8]>,
@@ -170,7 +170,7 @@ impl ViewKeys {
     }
 
     /// The added column's value in all terms of a range, if the range lies in the partition of `term` and that decides.
-    pub(crate) fn only_added_value(&self, range: &ViewRange, term: &[u8]) -> Option<Bytes> {
+    pub fn only_added_value(&self, range: &ViewRange, term: &[u8]) -> Option<Bytes> {
         let partition = RowKey::of_term(term)?.partition;
         let prefix = term_within(&partition, &[]);
         let is_within = range.spans.iter().all(|(start, end)| start.starts_with(&prefix) && end.starts_with(&prefix));
@@ -180,12 +180,12 @@ impl ViewKeys {
     }
 
     /// The view's key of a merged, visible row of the table; `None` if the row is not in the view.
-    pub(crate) fn key_of_row(&self, base: &RowKey, row: &Row, now_s: i64) -> Option<RowKey> {
+    pub fn key_of_row(&self, base: &RowKey, row: &Row, now_s: i64) -> Option<RowKey> {
         self.own_key(base, self.added_value(row, now_s)?)
     }
 
     /// Fails if a written row gets a key in the view that would be too long for a table.
-    pub(crate) fn check_length(&self, base: &RowKey, row: &Row, now_s: i64) -> Result<()> {
+    pub fn check_length(&self, base: &RowKey, row: &Row, now_s: i64) -> Result<()> {
         let Some(added) = self.added_value(row, now_s) else { return Ok(()) };
         let values = self.in_own_order(base, added)?;
         let (partition, clustering) = values.split_at(self.own.partition.len());
@@ -229,7 +229,7 @@ impl ViewKeys {
     }
 
     /// The values of the view's clustering columns.
-    pub(crate) fn clustering_values(&self, partition: &PartitionKey, clustering: &ClusteringKey) -> Result<Vec<Bytes>> {
+    pub fn clustering_values(&self, partition: &PartitionKey, clustering: &ClusteringKey) -> Result<Vec<Bytes>> {
         if !self.ends_in_partition {
             return clustering.decode(&self.own.clustering);
         }
@@ -238,12 +238,12 @@ impl ViewKeys {
     }
 
     /// Whether a decimal in the view's partition key comes from a clustering column, and so has its normal form.
-    pub(crate) fn normalizes_partitions(&self) -> bool {
+    pub fn normalizes_partitions(&self) -> bool {
         self.own.partition.iter().zip(&self.sources).any(|(ty, source)| self.is_clustering(*source) && has_decimal(ty))
     }
 
     /// The partition of the view that has the rows with the values of `key`.
-    pub(crate) fn normal_partition(&self, key: &PartitionKey) -> Result<PartitionKey> {
+    pub fn normal_partition(&self, key: &PartitionKey) -> Result<PartitionKey> {
         let mut values = self.own.decode_partition(key)?;
         for ((value, ty), source) in values.iter_mut().zip(&self.own.partition).zip(&self.sources) {
             if self.is_clustering(*source) {
@@ -258,13 +258,13 @@ impl ViewKeys {
     }
 
     /// The table's key for a key of the view, and its values.
-    pub(crate) fn base_key(&self, own: &RowKey) -> Option<(RowKey, Vec<Bytes>)> {
+    pub fn base_key(&self, own: &RowKey) -> Option<(RowKey, Vec<Bytes>)> {
         let values = self.in_base_order(&self.own_values(own).ok()?, self.base.columns())?;
         Some((self.base.encode(&values)?, values))
     }
 
     /// The partition of the table that has all rows of a partition of the view, if there is one.
-    pub(crate) fn base_partition(&self, own: &PartitionKey) -> Option<PartitionKey> {
+    pub fn base_partition(&self, own: &PartitionKey) -> Option<PartitionKey> {
         let values = self.in_base_order(&own.decode(&self.own.partition).ok()?, self.base.partition.len())?;
         PartitionKey::encode(&values, &self.base.partition).ok()
     }
@@ -277,14 +277,14 @@ impl ViewKeys {
 
 impl RowKey {
     /// The term of a view's key, whose row has the token `base` in the table.
-    pub(crate) fn term(&self, base: Token) -> Vec<u8> {
+    pub fn term(&self, base: Token) -> Vec<u8> {
         let mut term = term_within(&self.partition, self.clustering.bytes());
         term.extend(base.0.to_be_bytes());
         term
     }
 
     /// The view's key in a term; `None` if the bytes are no term.
-    pub(crate) fn of_term(term: &[u8]) -> Option<RowKey> {
+    pub fn of_term(term: &[u8]) -> Option<RowKey> {
         let mut rest = term.get(TOKEN_BYTES..)?.split_last_chunk::<8>()?.0;
         let mut partition = Vec::new();
         loop {
@@ -308,7 +308,7 @@ impl RowKey {
 }
 
 /// The token that a term's row has in the table; `None` for the bare token of a partition, which index files also list.
-pub(crate) fn base_token(term: &[u8]) -> Option<Token> {
+pub fn base_token(term: &[u8]) -> Option<Token> {
     term.get(TOKEN_BYTES..)?.last_chunk::<8>().map(|bytes| Token(i64::from_be_bytes(*bytes)))
 }
 

@@ -7,19 +7,19 @@ use super::view_keys::{TOKEN_BYTES, term_within, token_prefix};
 
 /// Stretches of a view's terms, and the direction in which they are read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ViewRange {
+pub struct ViewRange {
     /// Ascending and disjoint. Each includes its start, but not its end.
-    pub(crate) spans: Vec<(Bytes, Bytes)>,
-    pub(crate) is_reversed: bool,
+    pub spans: Vec<(Bytes, Bytes)>,
+    pub is_reversed: bool,
 }
 
 /// The first terms of a range that any memtable or SSTable of a replica has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ViewTerms {
+pub struct ViewTerms {
     /// In the direction of the read.
-    pub(crate) terms: Vec<Bytes>,
+    pub terms: Vec<Bytes>,
     /// No term up to and including this one is missing. `None`: none of the range is.
-    pub(crate) end: Option<Bytes>,
+    pub end: Option<Bytes>,
 }
 
 wire_struct!(ViewRange { spans, is_reversed });
@@ -27,7 +27,7 @@ wire_struct!(ViewTerms { terms, end });
 
 impl ViewRange {
     /// The terms of some slices of a partition, or of all rows in a range of tokens. Only the former can be reversed.
-    pub(crate) fn of(target: &Target, slices: &[Slice], direction: Direction) -> ViewRange {
+    pub fn of(target: &Target, slices: &[Slice], direction: Direction) -> ViewRange {
         let (spans, is_reversed) = match target {
             Target::Partition(key) => {
                 let at = |bound: &Bound| Bytes::from(term_within(key, bound.bytes()));
@@ -45,12 +45,12 @@ impl ViewRange {
     }
 
     /// Removes the terms of the partitions up to this token.
-    pub(crate) fn skip_token(&mut self, token: Token) {
+    pub fn skip_token(&mut self, token: Token) {
         self.skip(after_token(token));
     }
 
     /// Removes the terms before a position.
-    pub(crate) fn skip_to(&mut self, position: &PagePosition) {
+    pub fn skip_to(&mut self, position: &PagePosition) {
         let direction = if self.is_reversed { Direction::Reverse } else { Direction::Forward };
         let is_top = (position.row == RowPosition::End) != self.is_reversed;
         let bound = position.row.bound(direction).unwrap_or_else(if is_top { Bound::top } else { Bound::bottom });
@@ -58,7 +58,7 @@ impl ViewRange {
     }
 
     /// Removes a term, and those before it.
-    pub(crate) fn skip_term(&mut self, term: &Bytes) {
+    pub fn skip_term(&mut self, term: &Bytes) {
         self.skip(if self.is_reversed { term.clone() } else { term.iter().copied().chain([0]).collect() });
     }
 
@@ -73,24 +73,24 @@ impl ViewRange {
         self.spans.retain(|(start, end)| start < end);
     }
 
-    pub(crate) fn contains(&self, term: &[u8]) -> bool {
+    pub fn contains(&self, term: &[u8]) -> bool {
         let next = self.spans.partition_point(|(_, end)| end[..] <= *term);
         self.spans.get(next).is_some_and(|(start, _)| start[..] <= *term)
     }
 
     /// Whether `left` is read before `right`.
-    pub(crate) fn precedes(&self, left: &[u8], right: &[u8]) -> bool {
+    pub fn precedes(&self, left: &[u8], right: &[u8]) -> bool {
         if self.is_reversed { left > right } else { left < right }
     }
 
     /// The spans in the direction of the read.
-    pub(crate) fn in_order(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn in_order(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let spans = (0..self.spans.len()).map(|at| if self.is_reversed { self.spans.len() - 1 - at } else { at });
         spans.map(|at| (&self.spans[at].0[..], &self.spans[at].1[..]))
     }
 
     /// The token with which all its terms start, if they share one.
-    pub(crate) fn token(&self) -> Option<&[u8]> {
+    pub fn token(&self) -> Option<&[u8]> {
         let first = self.spans.first()?.0.get(..TOKEN_BYTES)?;
         let last = self.spans.last()?.1.get(..TOKEN_BYTES)?;
         (first == last).then_some(first)

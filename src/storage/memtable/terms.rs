@@ -95,7 +95,7 @@ impl TermSet {
     /// Visits the terms of a span with their keys, in order, for as long as `visit` returns true. The keys of the first
     /// term start at `from`.
     pub(crate) fn walk(&self, span: &TermSpan, from: &Key, mut visit: impl FnMut(&[u8], &Key) -> bool) {
-        let mut next = Some(Posting { term: SmallVec::from_slice(&span.start), key: from.clone() });
+        let mut next = Some(Posting { term: SmallVec::from(&span.start[..]), key: from.clone() });
         while let Some(start) = next.take() {
             let postings = self.postings.read();
             for (count, posting) in postings.range::<Posting, _>(start..).enumerate() {
@@ -111,14 +111,14 @@ impl TermSet {
     }
 
     /// Visits the terms from `start` on and before `end`, each once. Returns false as soon as `visit` does.
-    pub(crate) fn walk_between(
+    pub fn walk_between(
         &self,
         (start, end): (&[u8], &[u8]),
         is_reversed: bool,
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> bool {
         let least = KeyRef::before(Token(i64::MIN)).to_key();
-        let before = |term: &[u8]| Posting { term: SmallVec::from_slice(term), key: least.clone() };
+        let before = |term: &[u8]| Posting { term: SmallVec::from(term), key: least.clone() };
         let mut low = before(start);
         let mut high = before(end);
 
@@ -175,7 +175,7 @@ impl TermSet {
                 return;
             }
 
-            let posting = Posting { term: SmallVec::from_slice(term), key };
+            let posting = Posting { term: SmallVec::from(term), key };
             let term_bytes = if posting.term.spilled() { term.len() } else { 0 };
             if self.postings.write().insert(posting) {
                 *bytes += POSTING_BYTES + term_bytes + std::mem::take(&mut key_bytes);

@@ -57,12 +57,12 @@ impl Gathered {
         self.sets.keys()
     }
 
-    pub(crate) fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
+    pub fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
         self.sets.get(&slice).is_some_and(|names| names.contains(name))
     }
 
     /// The number of intervals in all sets, which determines their memory.
-    pub(crate) fn intervals(&self) -> usize {
+    pub fn intervals(&self) -> usize {
         self.sets.values().flat_map(ReceivedSet::runs).map(|(_, _, intervals)| intervals.len()).sum()
     }
 

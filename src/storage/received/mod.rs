@@ -58,6 +58,8 @@ pub struct Interval {
     pub last: u64,
 }
 
+trefoil_model::wire_as!(ReceivedSet, |set, out| ReceivedSet::encode(set, out), |reader| ReceivedSet::decode(reader));
+
 impl ReceivedSet {
     /// Adds a mutation ID, and returns whether it is new. Sequence number 0 identifies no mutation and is never added.
     pub fn add(&mut self, name: MutationName) -> bool {
@@ -68,7 +70,7 @@ impl ReceivedSet {
     }
 
     /// Adds consecutive mutation IDs of one incarnation.
-    pub(crate) fn add_interval(&mut self, origin: NodeId, incarnation: u64, interval: Interval) {
+    pub fn add_interval(&mut self, origin: NodeId, incarnation: u64, interval: Interval) {
         let ours = self.runs.of((origin, incarnation));
         *ours = united(ours, &[interval]);
     }

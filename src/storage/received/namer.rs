@@ -180,7 +180,7 @@ impl Namer {
 
     /// Starts a new incarnation at `now` if this one has assigned IDs in a keyspace vnode that `has_left`. `now` must be
     /// a newly issued timestamp. Returns the new incarnation.
-    pub(crate) fn renew(&mut self, now: Stamp, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
+    pub fn renew(&mut self, now: Stamp, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
         if !self.last.keys().any(|slice| has_left(*slice)) {
             return None;
         }

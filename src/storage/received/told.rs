@@ -55,7 +55,7 @@ impl Floors {
     }
 
     /// The origins whose watermark is higher here than in `other`, each with the higher watermark.
-    pub(crate) fn higher_than(&self, other: &Floors) -> impl Iterator<Item = (NodeId, u64)> {
+    pub fn higher_than(&self, other: &Floors) -> impl Iterator<Item = (NodeId, u64)> {
         let ranges = self.retired.iter().filter(|origins| !other.has_retired(**origins));
         let retired = ranges.flat_map(|(first, last)| *first..=*last).map(|origin| (NodeId(origin), u64::MAX));
         self.by_origin().chain(retired).filter(|(origin, below)| other.of(*origin) < *below)
@@ -80,7 +80,7 @@ impl Floors {
     }
 
     /// Lowers the watermark of an origin to `below`.
-    pub(crate) fn lower(&mut self, origin: NodeId, below: u64) {
+    pub fn lower(&mut self, origin: NodeId, below: u64) {
         if let Some(at) = self.retired.iter().position(|(first, last)| (*first..=*last).contains(&origin.0)) {
             let (first, last) = self.retired[at];
             let before = (first < origin.0).then(|| (first, origin.0 - 1));
@@ -180,6 +180,8 @@ pub struct Told {
     floors: Floors,
     set: ReceivedSet,
 }
+
+trefoil_model::wire_as!(Told, |told, out| told.encode(out), |reader| Told::decode(reader));
 
 impl Told {
     /// Combines a set with watermarks, removing the settled incarnations from the set.

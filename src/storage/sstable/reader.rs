@@ -107,7 +107,7 @@ impl Sstable {
     }
 
     /// The first and the last token of the file `id`, without reading its index. `None` if it is empty.
-    pub(crate) fn read_token_bounds(vfs: &dyn Vfs, path: &Path, id: Uuid) -> Result<Option<(Token, Token)>> {
+    pub fn read_token_bounds(vfs: &dyn Vfs, path: &Path, id: Uuid) -> Result<Option<(Token, Token)>> {
         let file = vfs.open_immutable(path)?;
         let bytes = file.len()?;
         let Some(footer_at) = bytes.checked_sub(FOOTER_BYTES as u64).filter(|at| *at >= HEADER_BYTES as u64) else {
@@ -147,7 +147,7 @@ impl Sstable {
     }
 
     /// The memory held outside the cache for its index, filter and vnode directory, in bytes.
-    pub(crate) fn index_bytes(&self) -> u64 {
+    pub fn index_bytes(&self) -> u64 {
         let index = match &self.index {
             FileIndex::Resident(leaf) => leaf.weight_bytes(),
             FileIndex::Paged(paged) => {

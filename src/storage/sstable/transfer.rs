@@ -33,7 +33,7 @@ use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, SstableMeta};
 const WHAT: &str = "streamed piece";
 
 /// The sending side. It keeps the file readable, even after a compaction has replaced it.
-pub(crate) struct Export {
+pub struct Export {
     source: Arc<Sstable>,
     wanted: Wanted,
     /// Holds the root, which can be larger than a piece.
@@ -45,7 +45,7 @@ pub(crate) struct Export {
 
 impl Export {
     /// Divides the blocks with `tokens`, which ascend and do not overlap, into pieces of about `piece_bytes`.
-    pub(crate) fn new(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Export> {
+    pub fn new(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Export> {
         let wanted = Wanted(tokens.to_vec());
         let mut index = IndexCursor::new(Fetch::Bypass);
         let mut pieces = Vec::<Vec<Piece>>::new();
@@ -73,17 +73,17 @@ impl Export {
     }
 
     /// The number of pieces.
-    pub(crate) fn pieces(&self) -> u32 {
+    pub fn pieces(&self) -> u32 {
         self.pieces.len() as u32
     }
 
     /// The stored size of the blocks that hold any wanted data, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Reads a piece; `None` if there is no such piece. Pieces may be read in any order, and repeatedly.
-    pub(crate) fn read(&self, piece: u32) -> Result<Option<Bytes>> {
+    pub fn read(&self, piece: u32) -> Result<Option<Bytes>> {
         let Some(runs) = self.pieces.get(piece as usize) else { return Ok(None) };
         let source = &*self.source;
         let mut index = self.index.fork();

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use trefoil_model::{Column, ColumnKind, PartitionKey, Table, Type};
 
 use super::bound::Edits;
@@ -96,8 +96,11 @@ impl Insert {
             clustering.iter().zip(table.clustering().map(|(column, _)| column)).map(value).collect::<Result<_>>()?;
         normalize(&table.columns[key.len()..], &mut row)?;
 
-        let edits =
-            Edits { rows: smallvec![row], edits: operation::evaluate(operations, context)?, is_insert: *has_row };
+        let edits = Edits {
+            rows: SmallVec::from([row]),
+            edits: operation::evaluate(operations, context)?,
+            is_insert: *has_row,
+        };
         Ok((PartitionKey::encode(&key, table.partition_types())?, edits))
     }
 }
@@ -118,7 +121,10 @@ fn from_json(table: &Table, document: &Bytes, default_unset: bool) -> Result<(Pa
     }
 
     normalize(&table.columns[key.len()..], &mut row)?;
-    Ok((PartitionKey::encode(&key, table.partition_types())?, Edits { rows: smallvec![row], edits, is_insert: true }))
+    Ok((
+        PartitionKey::encode(&key, table.partition_types())?,
+        Edits { rows: SmallVec::from([row]), edits, is_insert: true },
+    ))
 }
 
 pub(super) fn is_key(column: &Column) -> bool {

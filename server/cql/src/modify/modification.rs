@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use trefoil_cluster::requests::TableView;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Column, Table, Type};
@@ -177,7 +177,7 @@ impl Modification {
         let (keys, scope) = match &self.body {
             Body::Insert(insert) => {
                 let (key, edits) = insert.evaluate(&self.table, context)?;
-                (smallvec![key], Scope::Edit(edits))
+                (SmallVec::from([key]), Scope::Edit(edits))
             }
             Body::Columns(operations, restrictions) => {
                 let keys = restrictions.partition_keys(context)?;

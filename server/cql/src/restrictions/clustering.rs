@@ -81,7 +81,7 @@ impl Restrictions {
     /// The same ranges, encoded for a read.
     pub(crate) fn slices(&self, context: &Context<'_>) -> Result<SmallVec<Slice, 1>> {
         if self.sliced == 0 {
-            return Ok(SmallVec::from_buf([Slice::all()]));
+            return Ok(SmallVec::from([Slice::all()]));
         }
 
         let mut prefixes = combinations(self.prefix().0, &self.table, context)?;

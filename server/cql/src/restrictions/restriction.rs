@@ -177,7 +177,7 @@ pub(super) fn combinations(
     table: &Table,
     context: &Context<'_>,
 ) -> Result<SmallVec<Values, 1>> {
-    let mut combinations = SmallVec::from_buf([Values::new()]);
+    let mut combinations = SmallVec::from([Values::new()]);
     for restriction in restrictions {
         let columns = &table.columns[restriction.columns.clone()];
         if let Condition::Equal(operand) = &restriction.condition {

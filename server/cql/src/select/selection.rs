@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{Column, ColumnKind, Table, Type};
 
@@ -143,7 +143,7 @@ impl Selection {
     /// The totals of a group without rows.
     pub(super) fn start(&self) -> Totals {
         let accumulators = self.aggregates().map(|(aggregate, _)| aggregate.start()).collect();
-        Totals { inputs: smallvec![None; self.inputs.len()], accumulators, rows: 0 }
+        Totals { inputs: SmallVec::from_elem(None, self.inputs.len()), accumulators, rows: 0 }
     }
 
     /// Adds a row to a group.

@@ -95,7 +95,7 @@ impl PartitionOverlap {
 struct Walk<'a> {
     live: &'a LivePartition,
     columns: &'a LiveColumns,
-    now_s: i64,
+    pub now_s: i64,
     /// The old partition or range deletion at the current position.
     old_deletion: Option<Deletion>,
     found: PartitionOverlap,

@@ -4,6 +4,7 @@ use trefoil_model::codec::{CheckedRecord, PaxosTag, Reversal};
 use trefoil_model::{PartitionKey, Result, Token};
 
 use super::scope::Scope;
+use super::selects;
 use super::spool::Sorted;
 use crate::restore::partitions::Backdating;
 
@@ -99,7 +100,7 @@ impl Batches {
         let mut partitions: Vec<PartitionLog> = Vec::new();
         while let Some(record) = self.records.next_of(token)? {
             let key = record.mutation()?.key;
-            let is_selected = self.reversal.selects(&record)?;
+            let is_selected = selects(&self.reversal, &record)?;
             let index = match partitions.binary_search_by(|known| known.key.bytes()[..].cmp(key)) {
                 Ok(index) => index,
                 Err(_) if !is_selected => continue,

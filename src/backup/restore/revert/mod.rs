@@ -48,19 +48,15 @@ use trefoil_model::codec::row::view::{CellView, KindView, Part, RowView};
 use trefoil_model::codec::{CheckedRecord, RecordKind, Reversal, RevertedColumns};
 use trefoil_model::{ColumnId, Result, Stamp};
 
-impl Reversal {
-    fn spans(&self, stamp: Stamp) -> bool {
-        self.since < stamp && stamp <= self.until
-    }
+/// The writes of another revert are never selected: they would bring its accident back.
+fn selects(reversal: &Reversal, record: &CheckedRecord) -> Result<bool> {
+    let is_write = matches!(record.kind(), RecordKind::Named(_)) && record.reversal().is_none();
+    let columns = &reversal.columns;
 
-    /// The writes of another revert are never selected: they would bring its accident back.
-    fn selects(&self, record: &CheckedRecord) -> Result<bool> {
-        let is_write = matches!(record.kind(), RecordKind::Named(_)) && record.reversal().is_none();
-        Ok(is_write
-            && self.spans(record.stamp())
-            && (!self.only_deletions || is_deletion(record)?)
-            && (self.columns == RevertedColumns::ALL || has_column(record, |id| self.columns.covers(Some(id)))?))
-    }
+    Ok(is_write
+        && reversal.spans(record.stamp())
+        && (!reversal.only_deletions || is_deletion(record)?)
+        && (*columns == RevertedColumns::ALL || has_column(record, |id| columns.covers(Some(id)))?))
 }
 
 /// Whether a record writes or deletes a cell of a wanted column. The deletion of a whole row does not count.

@@ -52,7 +52,7 @@ impl Spool {
     pub(super) fn push(&mut self, record: &CheckedRecord) -> Result<()> {
         let start = self.buffer.len();
         let bytes = record.bytes();
-        let rank = u8::from(!self.reversal.selects(record)?);
+        let rank = u8::from(!super::selects(&self.reversal, record)?);
         self.buffer.extend(record.token().0.to_le_bytes());
         self.buffer.extend((bytes.len() as u32).to_le_bytes());
         self.buffer.extend(checksum_of(rank, bytes).to_le_bytes());

@@ -114,7 +114,7 @@ impl Survey {
         let index = (stamp.0 - self.reversal.since.0 - 1) / self.interval_us;
         let interval = &mut self.intervals[index as usize];
         *if super::is_deletion(record)? { &mut interval.deletions } else { &mut interval.writes } += 1;
-        if !self.reversal.selects(record)? {
+        if !super::selects(&self.reversal, record)? {
             return Ok(());
         }
 

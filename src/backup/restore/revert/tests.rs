@@ -192,7 +192,7 @@ proptest! {
         racing_row in 0..6,
     ) {
         let reversal = Reversal { only_deletions, ..WINDOW };
-        let stays = |record: &CheckedRecord| record.reversal().is_none() && !reversal.selects(record).unwrap();
+        let stays = |record: &CheckedRecord| record.reversal().is_none() && !selects(&reversal, record).unwrap();
 
         for is_undo in [false, true, false] {
             archive.revert(Reversal { is_undo, ..reversal });
@@ -228,7 +228,7 @@ proptest! {
 
             done.push(reversal);
             let stays = |record: &CheckedRecord| {
-                record.reversal().is_none() && done.iter().rfind(|it| it.selects(record).unwrap()).is_none_or(|it| it.is_undo)
+                record.reversal().is_none() && done.iter().rfind(|it| selects(it, record).unwrap()).is_none_or(|it| it.is_undo)
             };
             prop_assert_eq!(archive.rows(|_| true), archive.rows(stays));
         }

@@ -34,7 +34,6 @@ pub(super) struct Evidence {
     row: Option<Row>,
 }
 
-wire_as!(ReceivedSet, |set, out| ReceivedSet::encode(set, out), |reader| ReceivedSet::decode(reader));
 wire_struct!(Evidence { received, row });
 
 impl Evidence {

@@ -24,7 +24,6 @@ impl<T: Wire> Body for T {}
 pub(super) struct Hash(pub(super) u64);
 
 wire_as!(Hash, |hash, out| out.extend_from_slice(&hash.0.to_le_bytes()), |reader| reader.u64().map(Hash));
-wire_as!(Deletion, |deletion, out| put_deletion(out, *deletion), |reader| read_deletion(reader));
 
 /// A list that is sent as runs of equal values.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -97,7 +97,6 @@ pub struct Progress {
     pub unrecorded_end: Option<(Stamp, RepairState)>,
 }
 
-wire_struct!(Epoch { generation, index });
 wire_struct!(Call { epoch, job, request });
 wire_enum!(Request { 1 => Collect {}, 2 => Audit { driver, batch }, 3 => Reconcile {}, 4 => Progress {} });
 wire_struct!(Batch { keyspace, vnodes, tables });

@@ -233,8 +233,6 @@ wire_struct!(Sums { sums, cut, bytes });
 wire_struct!(Cut { last, next });
 wire_enum!(Missing { 0 => TooMany {}, 1 => Items { cut, mutations } });
 wire_struct!(Digest { 0 });
-wire_as!(PagePosition, |position, out| put_position(out, position), |reader| read_position(reader));
-wire_as!(Told, |told, out| told.encode(out), |reader| Told::decode(reader));
 
 pub(super) const WHAT: &str = "streaming message";
 

@@ -99,17 +99,17 @@ fn logged_at(clustering: &ClusteringKey, batches: &Table) -> Option<Stamp> {
 }
 
 /// A validated part of an entry from a backup.
-pub(crate) struct ArchivedPart(Part);
+pub struct ArchivedPart(Part);
 
 impl ArchivedPart {
     /// The encoded mutation.
-    pub(crate) fn mutation(&self) -> &Bytes {
+    pub fn mutation(&self) -> &Bytes {
         &self.0.mutation
     }
 
     /// Whether a replay at `now` would have dropped the part. `batches` and `clustering` locate the entry. A part of a
     /// table that does not exist is never too late.
-    pub(crate) fn is_too_late(
+    pub fn is_too_late(
         &self,
         state: &ClusterState,
         (batches, clustering): (TableId, &ClusteringKey),
@@ -121,7 +121,7 @@ impl ArchivedPart {
 }
 
 /// The parts in the value of an entry.
-pub(crate) fn archived_parts(value: Bytes) -> Result<Vec<ArchivedPart>> {
+pub fn archived_parts(value: Bytes) -> Result<Vec<ArchivedPart>> {
     let check = |mutation| Part::check(mutation, Consistency::Quorum, Stamp::default(), Instant(0)).map(ArchivedPart);
     decode(value)?.into_iter().map(check).collect()
 }

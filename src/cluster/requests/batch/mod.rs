@@ -41,7 +41,7 @@ use super::write::waiting::Waiting;
 use crate::coordinator::Consistency;
 
 use entry::Entry;
-pub(crate) use entry::archived_parts;
+pub use entry::archived_parts;
 pub(super) use entry::reencode_entry;
 pub use entry::{OpenBatch, open_batches};
 

@@ -115,12 +115,9 @@ wire_enum!(Answer { 1 => Preempted { promised }, 2 => Done { written, page } });
 wire_struct!(SentPage { partition, rows, next, now_s, stamp, commands, bytes, skipped_tombstones, large_row });
 wire_as!(Box<SentPage>, |page, out| SentPage::put(page, out), |reader| SentPage::read(reader).map(Box::new));
 wire_struct!(WriteResult { stamp, timestamp, warnings });
-wire_struct!(Timestamp { 0 });
-wire_struct!(Slice { start, end });
 wire_struct!(ReadGuards { tombstones_max, row_bytes_warn });
 wire_struct!(LargeRow { partition, bytes });
 wire_enum!(SerialLevel { 1 => Serial {}, 2 => LocalSerial {} });
-wire_enum!(Direction { 0 => Forward {}, 1 => Reverse {} });
 wire_enum!(Consistency {
     1 => One {}, 2 => Two {}, 3 => Three {}, 4 => Quorum {}, 5 => All {}, 6 => LocalOne {}, 7 => LocalQuorum {},
     8 => EachQuorum {},

@@ -97,7 +97,7 @@ impl<H: Host> Coordinator<'_, H> {
         let now = self.node.host.recently();
         let (hold_us, majority_lacks) =
             if is_awaited { (AWAITED_HOLD_US, others.len().div_ceil(2) + 1) } else { (HOLD_US, 0) };
-        let pending = PerReplica::from_slice(&[self.node.host.id()]);
+        let pending = PerReplica::from([self.node.host.id()]);
         let held = Vec::with_capacity(others.len() + 1);
         let placed = (self.node.placed(&record).0, ClusterState::placement_of_version(placement));
         let due = deadline;

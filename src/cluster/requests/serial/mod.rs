@@ -53,7 +53,7 @@ use partitions::Entered;
 pub(super) use partitions::Partition;
 pub use partitions::SerialPartitions;
 pub(super) use proposal::reencode_proposal;
-pub(crate) use proposal::unsettled_write;
+pub use proposal::unsettled_write;
 pub(super) use proposer::{Proposer, Turn};
 
 /// The replicas that agree on a conditional write or a serial read. All operations on a partition must use the same

@@ -141,7 +141,7 @@ fn decode(bytes: Bytes) -> Result<Proposal> {
 }
 
 /// The timestamp and the mutation of a stored proposal, if a later round could still commit it.
-pub(crate) fn unsettled_write(cell: &Cell, reconciled: Stamp) -> Result<Option<(Stamp, Bytes)>> {
+pub fn unsettled_write(cell: &Cell, reconciled: Stamp) -> Result<Option<(Stamp, Bytes)>> {
     let ballot = Ballot { placement: 0, stamp: Stamp(cell.timestamp.0) };
     let Some(value) = cell.value_at(0).filter(|_| !ballot.is_reconciled(reconciled)) else { return Ok(None) };
     let Proposal { id, mutation } = decode(value.clone())?;

@@ -124,7 +124,7 @@ wire_struct!(ChangeStreams { last_number, streams, ended, losses });
 
 impl Resets {
     /// Whether rereading the recorded changed rows is enough to bring a consumer's copy from these counters to `later`.
-    pub(crate) fn allows_rereads(self, later: Resets) -> bool {
+    pub fn allows_rereads(self, later: Resets) -> bool {
         let of_snapshots = |resets: Resets| Resets { gap: resets.gap % REREAD, ..resets };
         of_snapshots(self) == of_snapshots(later)
     }
@@ -199,7 +199,7 @@ impl ChangeStream {
     }
 
     /// Whether a confirmation by `node` of the metadata at `epoch` would count.
-    pub(crate) fn awaits(&self, node: NodeId, epoch: Epoch) -> bool {
+    pub fn awaits(&self, node: NodeId, epoch: Epoch) -> bool {
         self.round.as_ref().is_some_and(|round| round.since <= epoch && round.awaited.contains(&node))
     }
 

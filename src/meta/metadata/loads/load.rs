@@ -62,7 +62,7 @@ impl Load {
     }
 
     /// Whether `node` has yet to finish.
-    pub(crate) fn is_pending(&self, node: NodeId) -> bool {
+    pub fn is_pending(&self, node: NodeId) -> bool {
         self.progress().is_none_or(|progress| progress.pending.contains(&node))
     }
 

@@ -52,7 +52,7 @@ impl ClusterState {
 
 impl RunningLoads {
     /// Whether the replica on `node` serves reads of the table, from its files or through the backup.
-    pub(crate) fn may_read(&self, node: NodeId, table: TableId) -> bool {
+    pub fn may_read(&self, node: NodeId, table: TableId) -> bool {
         self.of_table(table).all(|load| load.may_read(node))
     }
 
@@ -80,7 +80,7 @@ impl RunningLoads {
 
     /// Whether `node` may take part in a merge of the table's replicas. A restore may still bring tombstones to a
     /// pending node, and an undo any data to any node.
-    pub(crate) fn may_merge(&self, node: NodeId, table: TableId) -> bool {
+    pub fn may_merge(&self, node: NodeId, table: TableId) -> bool {
         self.of_table(table).all(|load| load.kind != Kind::Undo && load.is_open() && !load.is_pending(node))
     }
 
@@ -90,7 +90,7 @@ impl RunningLoads {
     }
 
     /// Whether no node loads the table. Only then do equal mutation IDs imply equal data.
-    pub(crate) fn is_settled(&self, table: TableId) -> bool {
+    pub fn is_settled(&self, table: TableId) -> bool {
         self.of_table(table).next().is_none()
     }
 

@@ -28,6 +28,7 @@ use super::{Kind, RunningLoads};
 use crate::metadata::apply::{Applied, Verdict, already_exists, check_room_for_one};
 use crate::metadata::encoding::parts;
 use crate::metadata::encoding::snapshot::{put_table, table};
+use crate::metadata::level::Admission;
 use crate::metadata::refusal::{Reason, Refusal};
 use crate::metadata::schema::{KnownTable, Schema, types};
 use crate::metadata::validate::{self, KEYSPACES_MAX, TABLES_MAX};

@@ -34,9 +34,6 @@ use crate::ring::Ring;
 /// The kind of [`Entry::RewindBegun`].
 pub(in crate::metadata) const KIND: u8 = 100;
 
-/// The suffix of a staged table's name. No name that a user gives can contain `$`.
-const STAGED_SUFFIX: &str = "$rewind";
-
 /// The maximum number of rewinds that the state lists. Beyond it, the oldest finished one is evicted.
 const REWINDS_MAX: usize = 64;
 
@@ -107,13 +104,6 @@ impl Rewind {
     /// The tables, as `keyspace.name`.
     pub fn names(&self) -> Vec<String> {
         self.tables.iter().map(|table| format!("{}.{}", table.keyspace_name, table.name)).collect()
-    }
-}
-
-impl Table {
-    /// Whether a rewind is loading this table to replace a live one.
-    pub fn is_staged(&self) -> bool {
-        self.name.ends_with(STAGED_SUFFIX)
     }
 }
 
@@ -204,7 +194,7 @@ impl Schema {
             return Err(Refusal::new(Reason::OtherVersion, subject(rewound), explanation));
         };
 
-        let staged = Table { name: format!("{}{STAGED_SUFFIX}", table.name), ..successor(table, rewound.new) };
+        let staged = Table { name: format!("{}{}", table.name, Table::STAGED_SUFFIX), ..successor(table, rewound.new) };
         let next_column = rewound.next_column.max(*next_column);
         self.tables.insert(rewound.new, KnownTable { table: Arc::new(staged), next_column });
         Ok(())

@@ -25,7 +25,7 @@ impl ClusterState {
         let subject = format!("table {keyspace}.{}", live.name);
         let next_column = then.next_column(source.id).map_or(0, |column| column.0);
         let source = Table { id: if is_ancestor { live.id } else { source.id }, ..source.clone() };
-        let matched = ColumnMatch::of_live((&source, then), (live, self)).map_err(|reason| {
+        let matched = self.match_columns(live, &source, then).map_err(|reason| {
             let explanation = format!("{reason}; restore it under another name with `trefoil restore run --as`");
             Refusal::new(Reason::BadType, subject.as_str(), explanation)
         })?;

@@ -67,22 +67,22 @@ impl RunningLoads {
     }
 
     /// The undos that some node has not finished.
-    pub(crate) fn undos(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
+    pub fn undos(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
         self.of_kind(Kind::Undo).filter_map(|(undo, load)| Some((undo, load.catch_up()?)))
     }
 
     /// Whether some node may still load old data into the table.
-    pub(crate) fn is_under_undo(&self, table: TableId) -> bool {
+    pub fn is_under_undo(&self, table: TableId) -> bool {
         self.of_table(table).any(|load| load.kind == Kind::Undo)
     }
 
     /// The IDs of the undos that may still load old data into the table.
-    pub(crate) fn undos_into(&self, table: TableId) -> impl Iterator<Item = Uuid> {
+    pub fn undos_into(&self, table: TableId) -> impl Iterator<Item = Uuid> {
         self.of_kind(Kind::Undo).filter(move |(_, load)| load.tables().contains(&table)).map(|(id, _)| id)
     }
 
     /// Whether `node` may still load old data into the table.
-    pub(crate) fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
+    pub fn is_loading_undo(&self, node: NodeId, table: TableId) -> bool {
         self.of_table(table).any(|load| load.kind == Kind::Undo && load.is_pending(node))
     }
 

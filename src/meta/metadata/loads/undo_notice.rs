@@ -50,7 +50,7 @@ wire_struct!(OldTimestamps { others, ahead });
 
 impl OldTimestamps {
     /// The bound for one partition.
-    pub(crate) fn of(&self, token: Token) -> Option<Timestamp> {
+    pub fn of(&self, token: Token) -> Option<Timestamp> {
         self.others.max(self.ahead.get(&token).copied())
     }
 }

@@ -226,7 +226,7 @@ impl ClusterState {
     }
 
     /// Like `digest_bound`, but `None` unless the watermark is above the purge gate.
-    pub(crate) fn purged_below(&self, table: &Table, watermark: Stamp) -> Option<Timestamp> {
+    pub fn purged_below(&self, table: &Table, watermark: Stamp) -> Option<Timestamp> {
         (watermark > self.purge_gate(table.id)).then(|| self.digest_bound(table, watermark))
     }
 }

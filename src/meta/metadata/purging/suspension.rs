@@ -109,12 +109,12 @@ impl Suspensions {
     }
 
     /// Whether this state includes the suspension that allowed a backdated mutation with this HLC timestamp.
-    pub(crate) fn knows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
+    pub fn knows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
         self.by_table.get(&table).is_some_and(|suspension| stamp <= suspension.until)
     }
 
     /// The version that a request to a replica carries: the placement version, and above it the suspension count.
-    pub(crate) fn request_version(&self, table: TableId, placement: u64) -> u64 {
+    pub fn request_version(&self, table: TableId, placement: u64) -> u64 {
         u64::from(self.suspension_count(table)) << PLACEMENT_BITS | placement
     }
 
@@ -215,17 +215,17 @@ impl ClusterState {
     }
 
     /// The version of a read or a search.
-    pub(crate) fn read_version(&self, table: TableId, placement: u64) -> u64 {
+    pub fn read_version(&self, table: TableId, placement: u64) -> u64 {
         self.suspensions().request_version(table, placement).saturating_add(self.read_version_offset(table))
     }
 
     /// The placement version within a request's version.
-    pub(crate) fn placement_of_version(version: u64) -> u64 {
+    pub fn placement_of_version(version: u64) -> u64 {
         version & ((1 << PLACEMENT_BITS) - 1)
     }
 
     /// Whether the sender of a request with this version knows of a suspension that this state lacks.
-    pub(crate) fn lacks_suspension(&self, table: TableId, version: u64) -> bool {
+    pub fn lacks_suspension(&self, table: TableId, version: u64) -> bool {
         !self.is_dropped(table) && version >> PLACEMENT_BITS > u64::from(self.suspensions().suspension_count(table))
     }
 }

@@ -20,7 +20,7 @@ impl ClusterState {
     }
 
     /// Whether a confirmation by `node` of the metadata at `epoch` would count.
-    pub(crate) fn awaits_confirmation(&self, node: NodeId, epoch: Epoch) -> bool {
+    pub fn awaits_confirmation(&self, node: NodeId, epoch: Epoch) -> bool {
         self.purge_rules.awaits_confirmation(node, epoch)
     }
 
@@ -31,12 +31,12 @@ impl ClusterState {
     }
 
     /// A mutation at `stamp` is backdated if it has a timestamp below this.
-    pub(crate) fn backdated_below(&self, table: &Table, stamp: Stamp) -> Option<Timestamp> {
+    pub fn backdated_below(&self, table: &Table, stamp: Stamp) -> Option<Timestamp> {
         self.purge_rules.backdated_below(&self.schema, table, stamp)
     }
 
     /// Whether a record may get a new mutation ID at `stamp`: no tombstone that covers it can have been purged.
-    pub(crate) fn allows_new_id(&self, table: &Table, record: &CheckedRecord, stamp: Stamp) -> Result<bool> {
+    pub fn allows_new_id(&self, table: &Table, record: &CheckedRecord, stamp: Stamp) -> Result<bool> {
         self.purge_rules.allows_new_id(&self.schema, table, record, stamp)
     }
 
@@ -46,7 +46,7 @@ impl ClusterState {
     }
 
     /// Whether a mutation at `stamp` may have been admitted under a former rule.
-    pub(crate) fn precedes_purge_rule(&self, table: TableId, stamp: Stamp) -> bool {
+    pub fn precedes_purge_rule(&self, table: TableId, stamp: Stamp) -> bool {
         self.purge_rules.precedes_purge_rule(table, stamp)
     }
 }

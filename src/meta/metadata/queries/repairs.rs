@@ -23,7 +23,7 @@ impl ClusterState {
     }
 
     /// The window in microseconds; `None` if there is no limit.
-    pub(crate) fn audit_window_us(&self) -> Option<u64> {
+    pub fn audit_window_us(&self) -> Option<u64> {
         self.repairs.audit_window_us(self.level)
     }
 
@@ -33,17 +33,17 @@ impl ClusterState {
     }
 
     /// Whether a job is a nightly full audit, which advances the cycle.
-    pub(crate) fn is_part_of_cycle(&self, job: &RepairJob) -> bool {
+    pub fn is_part_of_cycle(&self, job: &RepairJob) -> bool {
         self.repairs.is_part_of_cycle(self.level, job)
     }
 
     /// For each vnode: the night of its last turn, and of the oldest proof that any table has in it.
-    pub(crate) fn audit_turns(&self) -> Vec<(u32, u32)> {
+    pub fn audit_turns(&self) -> Vec<(u32, u32)> {
         self.repairs.audit_turns(&self.ring)
     }
 
     /// The regions in which a table has replicas; none if it has been dropped.
-    pub(crate) fn regions_of_table(&self, table: TableId) -> impl Iterator<Item = &str> {
+    pub fn regions_of_table(&self, table: TableId) -> impl Iterator<Item = &str> {
         regions_of_table(&self.ring, &self.schema, &self.topology, table)
     }
 

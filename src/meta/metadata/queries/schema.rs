@@ -26,7 +26,7 @@ impl ClusterState {
     }
 
     /// How many keyspaces were ever dropped.
-    pub(crate) fn dropped_keyspaces(&self) -> usize {
+    pub fn dropped_keyspaces(&self) -> usize {
         self.schema.dropped_keyspaces()
     }
 

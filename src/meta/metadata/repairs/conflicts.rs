@@ -17,7 +17,7 @@ pub struct Conflict {
     pub table: TableId,
     /// The vnode.
     pub vnode: Vnode,
-    pub(crate) cell: CellId,
+    pub cell: CellId,
     /// The name of the column.
     pub column: String,
     /// The key of the row, unless it is too long to keep. A static row has no clustering key.
@@ -34,9 +34,9 @@ wire_struct!(Conflict { table, vnode, cell, column, key, odd });
 
 impl Conflict {
     /// The longest key that is kept, in bytes.
-    pub(crate) const KEY_BYTES_MAX: usize = 512;
+    pub const KEY_BYTES_MAX: usize = 512;
 
-    pub(crate) fn id(&self) -> (TableId, CellId) {
+    pub fn id(&self) -> (TableId, CellId) {
         (self.table, self.cell)
     }
 }
@@ -44,7 +44,7 @@ impl Conflict {
 impl Conflicts {
     /// The maximum number of conflicts that are kept. Audits do not heal further ones either, and list them once there
     /// is room.
-    pub(crate) const MAX: usize = 256;
+    pub const MAX: usize = 256;
 
     /// All known conflicts.
     pub fn all(&self) -> &[Conflict] {
@@ -61,12 +61,12 @@ impl Conflicts {
         Some(mutation).filter(|mutation| !mutation.is_empty())
     }
 
-    pub(crate) fn cells_of(&self, table: TableId) -> Vec<CellId> {
+    pub fn cells_of(&self, table: TableId) -> Vec<CellId> {
         self.0.iter().filter(|conflict| conflict.table == table).map(|conflict| conflict.cell).collect()
     }
 
     /// The conflicts in one keyspace vnode.
-    pub(crate) fn in_slice<'a>(
+    pub fn in_slice<'a>(
         &'a self,
         state: &'a ClusterState,
         slice: (KeyspaceId, Vnode),

@@ -86,7 +86,7 @@ impl Repairs {
     }
 
     /// Whether the repair schedule and its window are those of a new cluster.
-    pub(crate) fn has_default_schedule(&self) -> bool {
+    pub fn has_default_schedule(&self) -> bool {
         self.schedule() == RepairSchedule::default() && self.cycle.window_s == DEFAULT_WINDOW_S
     }
 

@@ -40,7 +40,7 @@ impl Repairs {
     }
 
     /// Whether a job is an incremental audit that the schedule started.
-    pub(crate) fn is_nightly_incremental(&self, job: &RepairJob) -> bool {
+    pub fn is_nightly_incremental(&self, job: &RepairJob) -> bool {
         job.scheduled && self.is_incremental(job.id)
     }
 

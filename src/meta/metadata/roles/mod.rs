@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::apply::{absent, already_exists, check_room_for_one, no_keyspace};
+use super::level::Admission;
 use super::schema::Schema;
 use super::{Applied, ClusterState, Level, Reason, Refusal, Revocations, Verdict, validate};
 
@@ -140,7 +141,7 @@ impl RoleAction {
     }
 
     /// The permits that the action grants; `None` if it is not a grant.
-    pub(crate) fn granted(&self) -> Option<Vec<Permit>> {
+    pub fn granted(&self) -> Option<Vec<Permit>> {
         match self {
             RoleAction::Grant(grants) => Some(as_permits(grants)),
             RoleAction::GrantPermits(permits) => Some(permits.clone()),

@@ -206,7 +206,7 @@ impl Revocations {
 
 impl Revocations {
     /// The time up to which the certificates of a new role with this name would be outdated.
-    pub(crate) fn time_of_drop(&self, role: &str) -> Option<i64> {
+    pub fn time_of_drop(&self, role: &str) -> Option<i64> {
         self.dropped.get(role).copied().or(self.forgotten_s)
     }
 }

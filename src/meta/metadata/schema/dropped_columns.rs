@@ -38,7 +38,6 @@ pub struct DroppedColumn {
 }
 
 wire_struct!(DroppedColumn { name, ty, is_static, at_us });
-wire_as!(Type, |ty, out| put_type(out, ty, UserTypes::Whole), |reader| take_type(reader, UserTypes::Whole));
 
 impl Schema {
     /// The columns that were last dropped from a table, oldest first.
@@ -94,37 +93,6 @@ impl Entry {
     }
 }
 
-impl ColumnMatch {
-    /// As [`ColumnMatch::of`], for an `old` table of the state `then` and a `live` one of `now`. If the table was
-    /// created again, column IDs cannot show which columns were dropped since.
-    pub fn of_live(
-        (old, then): (&Table, &ClusterState),
-        (live, now): (&Table, &ClusterState),
-    ) -> std::result::Result<ColumnMatch, String> {
-        let earlier = then.dropped_columns(old);
-        let dropped = now.dropped_columns(live);
-        let since: Vec<&DroppedColumn> = dropped.iter().filter(|it| !earlier.contains(it)).collect();
-        let known = live.columns.len() + dropped.len();
-        let is_complete = now.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
-
-        let fate = |column: &Column| {
-            let is_same = live.column(&column.name).is_some_and(|it| it.id == column.id);
-            // Only the last drop of a name is remembered, so an earlier one may have had the old type.
-            match since.iter().find(|it| it.name == column.name) {
-                Some(last) if last.may_be(column) || (!is_complete && !is_same) => Fate::Dropped,
-                _ if is_complete => Fate::Kept,
-                _ => Fate::Unknown,
-            }
-        };
-        let matched = ColumnMatch::with_history(old, live, &fate)?;
-
-        if since.len() == DROPPED_MAX && !is_complete && matched.ids.iter().any(|(old, new)| old != new) {
-            return Err(format!("the table was created again, and over {DROPPED_MAX} columns were dropped since"));
-        }
-        Ok(matched)
-    }
-}
-
 impl DroppedColumn {
     fn may_be(&self, column: &Column) -> bool {
         // A user-defined type may have gained fields before the drop.
@@ -158,4 +126,37 @@ pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut Cluster
     }
     state.schema.dropped_columns = Arc::new(all);
     Ok(())
+}
+
+impl ClusterState {
+    /// As [`ColumnMatch::of`], for an `old` table of the state `then` and a `live` one of this state. If the table was
+    /// created again, column IDs cannot show which columns were dropped since.
+    pub fn match_columns(
+        &self,
+        live: &Table,
+        old: &Table,
+        then: &ClusterState,
+    ) -> std::result::Result<ColumnMatch, String> {
+        let earlier = then.dropped_columns(old);
+        let dropped = self.dropped_columns(live);
+        let since: Vec<&DroppedColumn> = dropped.iter().filter(|it| !earlier.contains(it)).collect();
+        let known = live.columns.len() + dropped.len();
+        let is_complete = self.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
+
+        let fate = |column: &Column| {
+            let is_same = live.column(&column.name).is_some_and(|it| it.id == column.id);
+            // Only the last drop of a name is remembered, so an earlier one may have had the old type.
+            match since.iter().find(|it| it.name == column.name) {
+                Some(last) if last.may_be(column) || (!is_complete && !is_same) => Fate::Dropped,
+                _ if is_complete => Fate::Kept,
+                _ => Fate::Unknown,
+            }
+        };
+        let matched = ColumnMatch::with_history(old, live, &fate)?;
+
+        if since.len() == DROPPED_MAX && !is_complete && matched.ids.iter().any(|(old, new)| old != new) {
+            return Err(format!("the table was created again, and over {DROPPED_MAX} columns were dropped since"));
+        }
+        Ok(matched)
+    }
 }

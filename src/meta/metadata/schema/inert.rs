@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_model::codec::varint::{Reader, put_varint};
+use trefoil_model::codec::wire::Wire;
 use trefoil_model::{AlterTable, CreateKeyspace, Error, InertOptions, InertValue, KeyspaceId, Result};
 
 use super::{Schema, SchemaEditor, alter};
@@ -21,34 +22,18 @@ use crate::metadata::{ClusterState, Entry, RestoreBegun, entry};
 /// The maximum encoded size of the inert options of one keyspace or table, in bytes.
 const INERT_MAX_BYTES: usize = 4_096;
 
-const SCALAR: u8 = 1;
-const MAP: u8 = 2;
-
 const NO_OPTIONS: &str = "an entry of this kind must have options";
 
 pub(in crate::metadata) fn put(out: &mut Vec<u8>, inert: &InertOptions) {
     put_varint(out, inert.len() as u64);
     for (name, value) in inert {
         parts::put_text(out, name);
-        put_value(out, value);
-    }
-}
-
-pub(super) fn put_value(out: &mut Vec<u8>, value: &InertValue) {
-    match value {
-        InertValue::Scalar(text) => {
-            out.push(SCALAR);
-            parts::put_text(out, text);
-        }
-        InertValue::Map(map) => {
-            out.push(MAP);
-            put_map(out, map);
-        }
+        value.put(out);
     }
 }
 
 pub(in crate::metadata) fn read(reader: &mut Reader) -> Result<InertOptions> {
-    parts::ascending(reader, |reader| Ok((reader.text()?, value(reader)?)))
+    parts::ascending(reader, |reader| Ok((reader.text()?, InertValue::read(reader)?)))
 }
 
 /// Reads the options of an entry that has another kind if there are none.
@@ -58,14 +43,6 @@ pub(in crate::metadata) fn read_nonempty(reader: &mut Reader) -> Result<InertOpt
         return Err(reader.corrupt(NO_OPTIONS).into());
     }
     Ok(inert)
-}
-
-pub(in crate::metadata) fn value(reader: &mut Reader) -> Result<InertValue> {
-    match reader.u8()? {
-        SCALAR => Ok(InertValue::Scalar(reader.text()?)),
-        MAP => Ok(InertValue::Map(map(reader)?)),
-        other => Err(reader.corrupt(format!("unknown kind of option value {other}")).into()),
-    }
 }
 
 pub(super) fn put_map(out: &mut Vec<u8>, map: &BTreeMap<String, String>) {

@@ -20,7 +20,7 @@ use crate::metadata::change_streams::ChangeStreams;
 const LATENESS_S: u32 = 120;
 
 /// The only regular column of both tables.
-pub(crate) const VALUE_COLUMN: ColumnId = ColumnId(4);
+pub const VALUE_COLUMN: ColumnId = ColumnId(4);
 
 impl Schema {
     /// The tables that a replica stores: the internal tables, then the user tables by ascending ID.

@@ -9,6 +9,7 @@ use trefoil_model::{
 
 use super::{KnownTable, SchemaEditor, inert, views};
 use crate::metadata::apply::{absent, already_exists, check_room_for_one, no_keyspace};
+use crate::metadata::level::Admission;
 use crate::metadata::{Applied, KEYSPACES_MAX, Reason, Refusal, TABLES_MAX, Verdict, validate};
 
 impl SchemaEditor<'_> {

@@ -23,6 +23,7 @@ use super::{KnownTable, Schema, SchemaEditor};
 use crate::metadata::Level;
 use crate::metadata::apply::{Applied, Verdict, absent, already_exists, check_room_for_one, no_keyspace};
 use crate::metadata::encoding::parts;
+use crate::metadata::level::Admission;
 use crate::metadata::refusal::{Reason, Refusal};
 use crate::metadata::validate::{self, TYPES_MAX};
 

@@ -29,17 +29,6 @@ const VIEWS_MAX: usize = 32;
 /// The largest encoding of a view, in bytes.
 const VIEW_BYTES_MAX: usize = 32 << 10;
 
-wire_struct!(View { name, columns, conditions, partition_key, clustering, comment, inert });
-wire_struct!(ViewCondition { columns, is_tuple, test });
-wire_struct!(ViewChange { keyspace, action, is_conditional });
-wire_enum!(ViewAction {
-    1 => Create { table, view, inherits_order },
-    2 => Alter { name, comment, inert },
-    3 => Drop { name },
-});
-wire_enum!(Order { 1 => Ascending {}, 2 => Descending {} });
-wire_as!(InertValue, |value, out| inert::put_value(out, value), |reader| inert::value(reader));
-
 /// Appends kind and body of the entry.
 pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, change: &ViewChange) {
     out.push(KIND);

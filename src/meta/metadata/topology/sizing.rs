@@ -119,7 +119,7 @@ impl ClusterState {
     }
 
     /// The ID of the running plan, if the declared size has started it.
-    pub(crate) fn sizing_plan(&self) -> Option<Uuid> {
+    pub fn sizing_plan(&self) -> Option<Uuid> {
         self.sizing.plan.filter(|id| self.plan().is_some_and(|plan| plan.id == *id))
     }
 

@@ -12,7 +12,7 @@ use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 
 /// Appends `bytes` as a delta from `previous`, or compressed by themselves if there is none.
-pub(crate) fn put_delta(out: &mut Vec<u8>, previous: Option<&Bytes>, bytes: &[u8]) {
+pub fn put_delta(out: &mut Vec<u8>, previous: Option<&Bytes>, bytes: &[u8]) {
     let writer = previous.map_or(Some(FrameWriter::default()), |previous| FrameWriter::with_dictionary(previous));
     let frame = writer.and_then(|mut writer| writer.compress(bytes)).filter(|frame| frame.len() < bytes.len());
     put_varint(out, bytes.len() as u64);
@@ -20,7 +20,7 @@ pub(crate) fn put_delta(out: &mut Vec<u8>, previous: Option<&Bytes>, bytes: &[u8
 }
 
 /// Reads what [`put_delta`] wrote with the same `previous`. Fails if the result would exceed `max_bytes`.
-pub(crate) fn read_delta(reader: &mut Reader, previous: Option<&Bytes>, max_bytes: usize) -> Result<Bytes> {
+pub fn read_delta(reader: &mut Reader, previous: Option<&Bytes>, max_bytes: usize) -> Result<Bytes> {
     let length = reader.varint()?;
     if length > max_bytes as u64 {
         return Err(reader.corrupt(format!("length {length} exceeds the limit of {max_bytes} bytes")).into());

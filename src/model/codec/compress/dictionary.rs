@@ -11,7 +11,7 @@ const TRAINED_BYTES: usize = 16 << 10;
 const BYTES_MAX: usize = 32 << 10;
 
 /// The dictionary that the small blocks of one SSTable share, prepared for decompression.
-pub(crate) struct Dictionary {
+pub struct Dictionary {
     bytes: Bytes,
     #[cfg(feature = "zstd")]
     pub(super) tables: zstd::zstd_safe::DDict<'static>,
@@ -19,7 +19,7 @@ pub(crate) struct Dictionary {
 
 impl Dictionary {
     /// Checks and prepares a stored dictionary.
-    pub(crate) fn load(bytes: &[u8]) -> Result<Dictionary> {
+    pub fn load(bytes: &[u8]) -> Result<Dictionary> {
         if !(1..=BYTES_MAX).contains(&bytes.len()) {
             let reason = format!("length {} is not between 1 and {BYTES_MAX} bytes", bytes.len());
             return Err(Corrupt::new("zstd dictionary", reason).into());
@@ -28,7 +28,7 @@ impl Dictionary {
     }
 
     /// The stored form.
-    pub(crate) fn bytes(&self) -> &Bytes {
+    pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 }
@@ -42,7 +42,7 @@ impl Dictionary {
     }
 
     /// The memory that it takes, in bytes.
-    pub(crate) fn weight_bytes(&self) -> u64 {
+    pub fn weight_bytes(&self) -> u64 {
         (self.bytes.len() + self.tables.sizeof()) as u64
     }
 }

@@ -24,7 +24,7 @@ const LARGE_BLOCKS_PER_TRIAL: u32 = 16;
 
 /// When a file gets small blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SmallBlocks {
+pub struct SmallBlocks {
     /// The size at which a small block is full, in bytes before compression.
     pub(crate) block_bytes: usize,
     /// The large blocks before the sample. Training takes some 30 ms, which a small file would not repay.
@@ -37,11 +37,11 @@ pub(crate) struct SmallBlocks {
 
 impl SmallBlocks {
     /// The rules of a node.
-    pub(crate) const DEFAULT: SmallBlocks =
+    pub const DEFAULT: SmallBlocks =
         SmallBlocks { block_bytes: 4 << 10, unsampled_blocks: 48, sample_bytes: 256 << 10, space_percent_max: 104 };
 
     /// For tests: a file of a few rows has small blocks, whatever they cost.
-    pub(crate) const TINY: SmallBlocks =
+    pub const TINY: SmallBlocks =
         SmallBlocks { block_bytes: 80, unsampled_blocks: 0, sample_bytes: 1, space_percent_max: 10_000 };
 }
 

@@ -71,7 +71,7 @@ impl<'a> MutationView<'a> {
     }
 
     /// The highest timestamp in it, deletions included.
-    pub(crate) fn newest(&self) -> Result<Option<Timestamp>> {
+    pub fn newest(&self) -> Result<Option<Timestamp>> {
         let mut newest = None;
         self.walk(|_, timestamp| newest = newest.max(Some(timestamp)))?;
         Ok(newest)
@@ -80,7 +80,7 @@ impl<'a> MutationView<'a> {
     /// Visits the key and the highest timestamp of each row, and returns the range deletions. The static row has the
     /// empty key, and deletions of the partition or of ranges have none.
     #[inline]
-    pub(crate) fn walk(&self, mut visit: impl FnMut(Option<&'a [u8]>, Timestamp)) -> Result<Vec<RangeDeletion>> {
+    pub fn walk(&self, mut visit: impl FnMut(Option<&'a [u8]>, Timestamp)) -> Result<Vec<RangeDeletion>> {
         if let Some(deletion) = self.deletion {
             visit(None, deletion.timestamp);
         }
@@ -100,7 +100,7 @@ impl<'a> MutationView<'a> {
     }
 
     /// Whether it removes list elements by value.
-    pub(crate) fn has_removal_mark(&self) -> Result<bool> {
+    pub fn has_removal_mark(&self) -> Result<bool> {
         for row in self.static_row.map(|row| Ok((&[][..], row))).into_iter().chain(self.rows.clone()) {
             if has_removal_mark(&row::EncodedRow::checked(row?.1.to_vec().into())?.decode()?) {
                 return Ok(true);

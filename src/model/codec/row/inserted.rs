@@ -7,7 +7,7 @@ use crate::{ColumnId, Timestamp};
 
 /// Whether the bytes are such a row. If so, `each` has seen all its values; otherwise it may have seen some.
 #[inline]
-pub(crate) fn visit<'a>(row: &'a [u8], mut each: impl FnMut(ColumnId, &'a [u8])) -> bool {
+pub fn visit<'a>(row: &'a [u8], mut each: impl FnMut(ColumnId, &'a [u8])) -> bool {
     let Some((_, count, mut cells)) = split_head(row) else { return false };
     let mut column = 0;
     for _ in 0..count {
@@ -21,7 +21,7 @@ pub(crate) fn visit<'a>(row: &'a [u8], mut each: impl FnMut(ColumnId, &'a [u8]))
 
 /// Whether the bytes are such a row.
 #[inline]
-pub(crate) fn matches(row: &[u8]) -> bool {
+pub fn matches(row: &[u8]) -> bool {
     visit(row, |_, _| {})
 }
 

@@ -9,7 +9,7 @@ use super::{put_cell_view, put_complex_head, put_head};
 use crate::{ColumnId, Complex, Result, Row};
 
 /// Says which parts of a row are wanted.
-pub(crate) trait Selector {
+pub trait Selector {
     /// Whether the cell of a column is wanted, or the deletion and any elements of a complex one.
     fn wants_column(&self, column: ColumnId) -> bool;
 
@@ -57,7 +57,7 @@ fn visit<'a>(
 
 /// Replaces `out` with the wanted parts of `row`, which lies in `memory`.
 #[inline]
-pub(crate) fn decode_selected(memory: &Bytes, row: &[u8], selector: &impl Selector, out: &mut Row) -> Result<()> {
+pub fn decode_selected(memory: &Bytes, row: &[u8], selector: &impl Selector, out: &mut Row) -> Result<()> {
     let mut row = RowView::new(row)?;
     (out.marker, out.deletion) = (row.marker, row.deletion);
     out.cells.clear();
@@ -79,7 +79,7 @@ pub(crate) fn decode_selected(memory: &Bytes, row: &[u8], selector: &impl Select
 }
 
 /// Appends the encoding of the marker, the deletion and the wanted parts. Appends nothing if there are none.
-pub(crate) fn put_selected(out: &mut Vec<u8>, row: &[u8], selector: &impl Selector) -> Result<()> {
+pub fn put_selected(out: &mut Vec<u8>, row: &[u8], selector: &impl Selector) -> Result<()> {
     let mut row = RowView::new(row)?;
     let mut parts = SmallVec::<Part<'_>, 8>::new();
     visit(&mut row, selector, |part| {

@@ -78,14 +78,14 @@ impl<'a> RowValues<'a> {
 
     /// Whether the row is visible in a table with these columns.
     #[inline]
-    pub(crate) fn is_visible_in(&self, live: &LiveColumns) -> bool {
+    pub fn is_visible_in(&self, live: &LiveColumns) -> bool {
         let simple = self.cells.iter().map(|(id, _)| *id).chain(self.counters.iter().map(|(id, _)| *id));
         self.has_live_marker || simple.chain(self.elements.iter().map(|(id, ..)| *id)).any(|id| live.contains(id))
     }
 
     /// The row's contribution to `trefoil_cluster::coordinator::Assembler::skipped_tombstones`.
     #[inline]
-    pub(crate) fn skipped_tombstones(&self, is_returned: bool) -> u64 {
+    pub fn skipped_tombstones(&self, is_returned: bool) -> u64 {
         self.dead_elements + if is_returned { 0 } else { self.other_dead }
     }
 

@@ -248,7 +248,7 @@ impl<'a> RowView<'a> {
     }
 
     /// The timestamps of the marker, the deletions, the cells and the elements.
-    pub(crate) fn timestamps(self) -> impl Iterator<Item = Result<Timestamp>> {
+    pub fn timestamps(self) -> impl Iterator<Item = Result<Timestamp>> {
         let head = [self.marker.map(|marker| marker.timestamp), self.deletion.map(|deletion| deletion.timestamp)];
         let of_part = |part: Part<'_>| match part {
             Part::Cell(cell) | Part::Element(_, cell) => Some(cell.timestamp),
@@ -336,7 +336,7 @@ impl<'a> Parts<'a> {
 
     /// Skips the next elements of the current column while their paths meet a condition. It does not validate them.
     #[inline]
-    pub(crate) fn skip_elements_while(&mut self, mut is_skipped: impl FnMut(&[u8]) -> bool) -> Result<()> {
+    pub fn skip_elements_while(&mut self, mut is_skipped: impl FnMut(&[u8]) -> bool) -> Result<()> {
         while self.left > 0 && matches!(self.stage, Stage::Elements { .. }) {
             let mut cursor = self.cursor.clone();
             if !is_skipped(cursor.bytes()?) {
@@ -562,7 +562,7 @@ impl CellView<'_> {
     }
 
     /// The deletion of this cell alone: a tombstone, or the one after which a counter was incremented again.
-    pub(crate) fn deletion(&self) -> Option<Deletion> {
+    pub fn deletion(&self) -> Option<Deletion> {
         match self.kind {
             KindView::Tombstone { ldt_s } => Some(Deletion { timestamp: self.timestamp, ldt_s }),
             KindView::Counter(shards) => shards.deletion(self.timestamp),

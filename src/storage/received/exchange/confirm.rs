@@ -8,7 +8,7 @@ use crate::received::told::Told;
 
 impl Exchange {
     /// Whether `node` is an intact replica under this placement version and has reported every ID of `wanted`.
-    pub(crate) fn confirms(&self, slice: Slice, placement: u64, node: NodeId, wanted: &Told) -> bool {
+    pub fn confirms(&self, slice: Slice, placement: u64, node: NodeId, wanted: &Told) -> bool {
         let Some(state) = self.slices.get(&slice).filter(|state| state.placement == placement) else { return false };
         if node == self.own {
             return state.standing == Standing::Whole;

@@ -26,7 +26,7 @@ pub(super) struct Draining {
 impl Exchange {
     /// Prepares a keyspace vnode for a higher placement version. `logged_through` and then `set` were read from the store
     /// while this exchange was locked: no mutation at or below `logged_through` is on its way into the set.
-    pub(crate) fn drain(&mut self, slice: Slice, logged_through: Stamp, set: &ReceivedSet, now: Instant) {
+    pub fn drain(&mut self, slice: Slice, logged_through: Stamp, set: &ReceivedSet, now: Instant) {
         self.own_changed(slice, set, now);
         if logged_through < self.closed {
             self.draining.since.insert(slice, (self.draining.closes, now));

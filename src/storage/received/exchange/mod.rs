@@ -37,7 +37,7 @@ use pace::Pace;
 pub use region_lag::{NodeRegions, RegionLag};
 use slice::SliceState;
 pub use slice::Standing;
-pub(crate) use stable::ROLLBACK_MARGIN_US;
+pub use stable::ROLLBACK_MARGIN_US;
 pub use whereabouts::Whereabouts;
 
 mod confirm;
@@ -321,12 +321,12 @@ impl Exchange {
     }
 
     /// This node's incarnation.
-    pub(crate) fn incarnation(&self) -> u64 {
+    pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
     /// The latest known incarnation of a node; 0 if none is known.
-    pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {
+    pub fn incarnation_of(&self, node: NodeId) -> u64 {
         self.latest.get(&node).copied().unwrap_or(0)
     }
 

@@ -56,7 +56,7 @@ impl Exchange {
     }
 
     /// Forgets a keyspace vnode that this node does not hold under `placement`.
-    pub(crate) fn release(&mut self, slice: Slice, placement: u64) {
+    pub fn release(&mut self, slice: Slice, placement: u64) {
         self.separate(slice, placement, &[]);
         let Some(state) = self.slices.remove(&slice) else { return };
 
@@ -71,7 +71,7 @@ impl Exchange {
 
     /// Treats the retirement of `node` as the start of a last, empty incarnation. Once the reconciled watermark passes
     /// `by`, which must be later than all the node's mutations, its incarnations leave the received sets.
-    pub(crate) fn retire(&mut self, node: NodeId, by: Stamp) {
+    pub fn retire(&mut self, node: NodeId, by: Stamp) {
         self.separations.remove(&node);
         if node != self.own && self.retired.insert(node) {
             super::raise(&mut self.latest, node, u64::try_from(by.0).unwrap_or(0));
@@ -80,7 +80,7 @@ impl Exchange {
 
     /// In each of these keyspaces, keeps the mutation IDs of an incarnation listed for so many seconds after it has
     /// ended. Only they show that the cursor of a change stream has writes that a rollback of all nodes has lost.
-    pub(crate) fn keep_incarnations(&mut self, kept_s: BTreeMap<KeyspaceId, u32>) {
+    pub fn keep_incarnations(&mut self, kept_s: BTreeMap<KeyspaceId, u32>) {
         self.incarnations_kept_s = kept_s;
     }
 
@@ -97,7 +97,7 @@ impl Exchange {
     }
 
     /// Stops or resumes the purge watermark of a keyspace vnode that this node holds.
-    pub(crate) fn await_comparison(&mut self, slice: Slice, awaits: bool) {
+    pub fn await_comparison(&mut self, slice: Slice, awaits: bool) {
         if let Some(state) = self.slices.get_mut(&slice) {
             state.awaits_comparison = awaits;
         }
@@ -114,12 +114,12 @@ impl Exchange {
     }
 
     /// The placement version of a keyspace vnode that this node holds.
-    pub(crate) fn placement(&self, slice: Slice) -> Option<u64> {
+    pub fn placement(&self, slice: Slice) -> Option<u64> {
         self.slices.get(&slice).map(|state| state.placement).filter(|placement| *placement > 0)
     }
 
     /// This replica's reported state if it counts for reads under this placement version, or else why it does not.
-    pub(crate) fn readable(&self, slice: Slice, placement: u64) -> Result<&Told, &'static str> {
+    pub fn readable(&self, slice: Slice, placement: u64) -> Result<&Told, &'static str> {
         match self.slices.get(&slice).filter(|state| state.placement > 0) {
             None => Err("it does not hold the vnode"),
             Some(state) if state.placement != placement => Err("it has a different placement version of the vnode"),

@@ -35,7 +35,7 @@ impl Exchange {
     }
 
     /// Whether `node` has reported the vnode as intact, under the current placement version.
-    pub(crate) fn has_reported(&self, slice: Slice, node: NodeId) -> bool {
+    pub fn has_reported(&self, slice: Slice, node: NodeId) -> bool {
         self.slices.get(&slice).is_some_and(|state| state.counted(node).is_some())
     }
 

@@ -98,7 +98,7 @@ impl<'a> EntryReader<'a> {
     }
 
     /// The address of the last entry before an address, which is at most the end of its block.
-    pub(crate) fn before(&mut self, until: u64) -> Result<Option<u64>> {
+    pub fn before(&mut self, until: u64) -> Result<Option<u64>> {
         let number = (until >> ENTRY_BITS) as u32;
         if until as u16 > 0 || number == 0 {
             return Ok(until.checked_sub(1));

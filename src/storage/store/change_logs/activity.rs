@@ -57,19 +57,19 @@ impl Arrivals {
 }
 
 /// The state of one change log at one moment.
-pub(crate) struct Activity {
-    pub(crate) keyspace: KeyspaceId,
+pub struct Activity {
+    pub keyspace: KeyspaceId,
     /// Identifies the moment, until the store is opened again.
-    pub(crate) count: u64,
+    pub count: u64,
     /// The vnodes that may have got changes after the earlier moment, ascending; `None` without such a moment.
-    pub(crate) changed: Option<Vec<Vnode>>,
+    pub changed: Option<Vec<Vnode>>,
     /// Whether some changes enter the received sets only with the next sync.
-    pub(crate) needs_sync: bool,
+    pub needs_sync: bool,
 }
 
 impl Activity {
     /// `since` is an earlier [`Activity::count`].
-    pub(crate) fn of(store: &Store, log: TableId, since: Option<u64>) -> Result<Activity> {
+    pub fn of(store: &Store, log: TableId, since: Option<u64>) -> Result<Activity> {
         let keyspace = log.internal_keyspace().ok_or(Error::UnknownTable { table: log })?;
 
         let ids = store.memory.mutation_ids.lock();

@@ -24,9 +24,9 @@ use super::tables::memory::{Memory, Tables};
 use super::tables::table::{Span, Writer};
 use super::tables::view::LiveFile;
 use super::{Store, TableSpec};
-pub(crate) use activity::Activity;
+pub use activity::Activity;
 pub(super) use activity::Arrivals;
-pub(crate) use read::{ChangeReader, Changes};
+pub use read::{ChangeReader, Changes};
 
 mod activity;
 mod read;

@@ -19,7 +19,7 @@ use crate::store::tables::table::Table;
 use crate::store::tables::view::{LiveFile, View};
 
 /// One view of one vnode of a change log. It has the changes of all IDs that were received before it was opened.
-pub(crate) struct ChangeReader<'a> {
+pub struct ChangeReader<'a> {
     store: &'a Store,
     table: Arc<Table>,
     view: Arc<View>,
@@ -27,11 +27,11 @@ pub(crate) struct ChangeReader<'a> {
 }
 
 /// A position among the changes that [`ChangeReader::seek`] has selected.
-pub(crate) struct Changes(Merge<EncodedRow, FragmentStream>);
+pub struct Changes(Merge<EncodedRow, FragmentStream>);
 
 impl<'a> ChangeReader<'a> {
     /// Fails if the store may lack changes of the vnode.
-    pub(crate) fn open(store: &'a Store, log: TableId, vnode: Vnode) -> Result<ChangeReader<'a>> {
+    pub fn open(store: &'a Store, log: TableId, vnode: Vnode) -> Result<ChangeReader<'a>> {
         let table = store.memory.tables.load().get(&log).cloned().ok_or(Error::UnknownTable { table: log })?;
         let key = partition_of(&store.memory, vnode).ok_or(Error::Withdrawn { table: log, vnode })?;
 
@@ -41,13 +41,13 @@ impl<'a> ChangeReader<'a> {
     }
 
     /// Selects ascending ranges of IDs. Changes up to the HLC timestamp `settled` may be left out. Blocks.
-    pub(crate) fn seek(&self, ids: &[RangeInclusive<MutationName>], settled: Stamp) -> Result<Changes> {
+    pub fn seek(&self, ids: &[RangeInclusive<MutationName>], settled: Stamp) -> Result<Changes> {
         let sources = self.sources(ids, settled).map_err(|error| self.on_failure(error))?;
         Ok(Changes(Merge::new(sources, Direction::Forward)))
     }
 
     /// The next change in the order of IDs. Blocks.
-    pub(crate) fn next_change(&self, changes: &mut Changes) -> Result<Option<Change>> {
+    pub fn next_change(&self, changes: &mut Changes) -> Result<Option<Change>> {
         assemble(&mut changes.0).map_err(|error| self.on_failure(error))
     }
 

@@ -27,11 +27,11 @@ use super::tables::table::Table;
 use super::tables::view::{Frozen, LiveFile};
 use crate::vfs::{self, Vfs};
 pub use key_file::decode_key_file;
-pub(crate) use proofs::Mark;
+pub use proofs::Mark;
 use proofs::Tracked;
 pub use proofs::decode_proofs;
-pub(crate) use reader::ChangedRowsReader;
-pub(crate) use slices::Slices;
+pub use reader::ChangedRowsReader;
+pub use slices::Slices;
 
 mod key_file;
 mod proofs;
@@ -46,7 +46,7 @@ pub(super) const PROOFS: &str = "PROOFS";
 pub(super) const KEYS_SUFFIX: &str = ".keys";
 
 /// The key files and the proofs of all tables.
-pub(crate) struct ChangedRows {
+pub struct ChangedRows {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
     vnode_bits: VnodeBits,
@@ -154,7 +154,7 @@ impl ChangedRows {
     }
 
     /// Records that a job has proven these vnodes equal on all replicas. It has read them after taking their marks.
-    pub(crate) fn record_proofs(&self, proven: &[(TableId, Mark, VnodeSet)]) -> Result<()> {
+    pub fn record_proofs(&self, proven: &[(TableId, Mark, VnodeSet)]) -> Result<()> {
         let mut state = self.state.lock();
         let mut has_changed = false;
         for (table, mark, vnodes) in proven {
@@ -167,7 +167,7 @@ impl ChangedRows {
     }
 
     /// A reader of the changes that precede a mark.
-    pub(crate) fn reader(&self, table: TableId, mark: Mark) -> ChangedRowsReader {
+    pub fn reader(&self, table: TableId, mark: Mark) -> ChangedRowsReader {
         let state = self.state.lock();
         let tracked = state.tables.get(&table).filter(|tracked| tracked.mark == Some(mark));
         ChangedRowsReader::new(table, tracked.map(|tracked| tracked.proofs().to_vec()).unwrap_or_default(), mark)
@@ -235,13 +235,13 @@ impl State {
 }
 
 impl Store {
-    pub(crate) fn changed_rows(&self) -> &ChangedRows {
+    pub fn changed_rows(&self) -> &ChangedRows {
         &self.changed_rows
     }
 
     /// The mark of a repair job that is about to read a table. The first call for a job flushes the table, so that all
     /// rows that have arrived so far precede the mark. An older job gets the mark of the latest.
-    pub(crate) fn mark_for_job(&self, table: TableId, job: u64, started_at: Stamp) -> Result<Mark> {
+    pub fn mark_for_job(&self, table: TableId, job: u64, started_at: Stamp) -> Result<Mark> {
         let changed = &self.changed_rows;
         let known = changed.state.lock().tables.get(&table).and_then(|tracked| tracked.mark);
         if let Some(mark) = known.filter(|mark| mark.job >= job && mark.started_at >= started_at) {

@@ -29,7 +29,7 @@ const TABLE_DIVISOR: u64 = 16;
 /// The point in a table's sequence of key files at which a repair job began to read it here. The rows in all earlier
 /// files were in the store by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub struct Mark {
     pub(super) job: u64,
     pub(super) started_at: Stamp,
     pub(super) next_file: u64,

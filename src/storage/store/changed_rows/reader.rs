@@ -13,7 +13,7 @@ use crate::vfs::File;
 
 /// The changes of a table up to a [`Mark`]. It keeps the indexes of the key files, but none of them open.
 #[derive(Debug)]
-pub(crate) struct ChangedRowsReader {
+pub struct ChangedRowsReader {
     table: TableId,
     proofs: Vec<Proof>,
     end_file: u64,
@@ -25,7 +25,7 @@ impl ChangedRowsReader {
         ChangedRowsReader { table, proofs, end_file: mark.next_file, indexes: BTreeMap::new() }
     }
 
-    pub(crate) fn table(&self) -> TableId {
+    pub fn table(&self) -> TableId {
         self.table
     }
 
@@ -34,7 +34,7 @@ impl ChangedRowsReader {
     ///
     /// Returns the start of the job that last proved the vnode, or `None` if its changes are not known. Any of its rows
     /// may then have changed.
-    pub(crate) fn read(
+    pub fn read(
         &mut self,
         source: &ChangedRows,
         vnode: Vnode,

@@ -13,25 +13,25 @@ const SLICE_BYTES: usize = 2;
 
 /// Ascending slices that are not empty and do not touch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Slices {
+pub struct Slices {
     list: Vec<Slice>,
     bytes: usize,
 }
 
 impl Slices {
-    pub(crate) fn all() -> Slices {
+    pub fn all() -> Slices {
         let mut all = Slices::default();
         all.push(Slice::all());
         all
     }
 
     /// The approximate size of the encoding.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The parts that lie after `start`.
-    pub(crate) fn after(&self, start: &Bound) -> Vec<Slice> {
+    pub fn after(&self, start: &Bound) -> Vec<Slice> {
         let first = self.list.partition_point(|slice| slice.end <= *start);
         let mut rest = self.list[first..].to_vec();
         if let Some(slice) = rest.first_mut().filter(|slice| slice.start < *start) {
@@ -40,7 +40,7 @@ impl Slices {
         rest
     }
 
-    pub(crate) fn covers(&self, other: &Slices) -> bool {
+    pub fn covers(&self, other: &Slices) -> bool {
         other.list.iter().all(|wanted| {
             let at = self.list.partition_point(|slice| slice.end < wanted.end);
             self.list.get(at).is_some_and(|slice| slice.start <= wanted.start)
@@ -54,7 +54,7 @@ impl Slices {
     }
 
     /// Adds another set. The cost does not depend on the slices that precede all of `other`.
-    pub(crate) fn add(&mut self, other: Slices) {
+    pub fn add(&mut self, other: Slices) {
         let Some(first) = other.list.first() else { return };
         let untouched = self.list.partition_point(|slice| slice.end < first.start);
         let mut tail = self.list.split_off(untouched);

@@ -87,7 +87,7 @@ impl PurgeRules<'_> {
     }
 
     /// Whether a conditional write to a table may be open, or committed on only some replicas.
-    pub(crate) fn awaits_commits(&self, keyspace: KeyspaceId, table: TableId) -> bool {
+    pub fn awaits_commits(&self, keyspace: KeyspaceId, table: TableId) -> bool {
         !table.is_internal() && self.memory.has_rows(TableId::internal(keyspace, InternalTable::Proposals))
     }
 }

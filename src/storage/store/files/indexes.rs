@@ -337,7 +337,7 @@ impl SstableDirectory {
 
 /// The value that an index file's statistics hold in place of a table ID. It binds the file to the SSTable's contents
 /// and to the index with this hash.
-pub(crate) fn index_binding(sstable: &SstableMeta, hash: u64) -> TableId {
+pub fn index_binding(sstable: &SstableMeta, hash: u64) -> TableId {
     TableId(derived_id(&sstable.hash, hash))
 }
 

@@ -24,7 +24,7 @@ pub(super) use compression::Age;
 pub(super) use create::NewFiles;
 pub(super) use directory::{SSTABLE_SUFFIX, SstableDirectory};
 use indexes::Registry;
-pub(crate) use indexes::index_binding;
+pub use indexes::index_binding;
 pub(super) use indexes::{INDEX_SUFFIX, IndexFile};
 use layout::Layout;
 pub use pinned_indexes::{PinnedIndex, PinnedIndexes};

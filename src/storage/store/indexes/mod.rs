@@ -154,7 +154,7 @@ impl Indexer<'_> {
     }
 
     /// Like `awaits_index`, for the materialized view with this hash.
-    pub(crate) fn awaits_view(&self, table: TableId, hash: u64) -> bool {
+    pub fn awaits_view(&self, table: TableId, hash: u64) -> bool {
         self.awaits(table, |definition| definition.is_of_view(hash))
     }
 
@@ -333,7 +333,7 @@ fn declared(schema: &trefoil_model::Table) -> impl Iterator<Item = (&String, Opt
 }
 
 /// The name and hash of each index and view that has files.
-pub(crate) fn index_hashes(schema: &trefoil_model::Table) -> impl Iterator<Item = (&String, u64)> {
+pub fn index_hashes(schema: &trefoil_model::Table) -> impl Iterator<Item = (&String, u64)> {
     declared(schema).filter_map(|(name, definition)| Some((name, definition?.hash)))
 }
 

@@ -23,7 +23,7 @@ use crate::sstable::{Access, FragmentStream, RowHash, Sstable, SstableMeta};
 use crate::store::{Content, Store};
 
 /// The data that a table lacks on this node.
-pub(crate) struct Base {
+pub struct Base {
     /// The vnodes that are not local.
     pub(crate) missing: BTreeSet<Vnode>,
     /// `None` until the plan has been read from the bucket.
@@ -31,7 +31,7 @@ pub(crate) struct Base {
 }
 
 /// The files of a base. Reading them may block for as long as the bucket takes.
-pub(crate) trait BaseFiles: Send + Sync {
+pub trait BaseFiles: Send + Sync {
     /// The extents that must be read for `tokens`, ordered by their first token. Opens no file.
     fn extents(&self, tokens: TokenRange) -> Vec<Extent>;
 
@@ -53,11 +53,11 @@ pub(crate) trait BaseFiles: Send + Sync {
 
 /// A token range of one file. The file's other tokens must not be read: they may be a former owner's leftovers.
 #[derive(Clone)]
-pub(crate) struct Extent {
+pub struct Extent {
     /// Identifies the file to its [`BaseFiles`].
-    pub(crate) index: usize,
-    pub(crate) meta: SstableMeta,
-    pub(crate) tokens: TokenRange,
+    pub index: usize,
+    pub meta: SstableMeta,
+    pub tokens: TokenRange,
 }
 
 impl Extent {
@@ -121,7 +121,7 @@ impl Store {
 
     /// Replaces the base of a loading table. All data that `base` omits must be live. A base without files does not
     /// replace one that has them.
-    pub(crate) fn attach_base(&self, id: TableId, base: Base) -> Result<()> {
+    pub fn attach_base(&self, id: TableId, base: Base) -> Result<()> {
         let _manifest = self.manifest.lock();
         let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
         if table.spec().content != Content::Loading {
@@ -207,7 +207,7 @@ pub(in crate::store) fn scan(
 }
 
 /// The tokens from `first` to `last`, both included.
-pub(crate) fn tokens_between(first: Token, last: Token) -> TokenRange {
+pub fn tokens_between(first: Token, last: Token) -> TokenRange {
     TokenRange { after: first.0.checked_sub(1).map(Token), up_to: Some(last) }
 }
 

@@ -46,15 +46,15 @@ pub struct DigestRange {
 }
 
 /// The data that [`TableReader::walk`] visits.
-pub(crate) struct Walk<'a> {
-    pub(crate) table: TableId,
-    pub(crate) tokens: TokenRange,
+pub struct Walk<'a> {
+    pub table: TableId,
+    pub tokens: TokenRange,
     /// A partition within `tokens` to begin with, and the rows to visit in it; without slices, only its header.
-    pub(crate) first: Option<(&'a PartitionKey, &'a [Slice])>,
+    pub first: Option<(&'a PartitionKey, &'a [Slice])>,
     /// Whether the partitions after `first` are visited too.
-    pub(crate) continues: bool,
+    pub continues: bool,
     /// Values that have expired by then are left out.
-    pub(crate) now_s: i64,
+    pub now_s: i64,
 }
 
 /// The digest of one partition.
@@ -162,11 +162,7 @@ impl TableReader<'_> {
 
     /// Passes merged fragments to `visit` while it returns true, with all tombstones but without dropped columns. Reads
     /// files.
-    pub(crate) fn walk(
-        &self,
-        walk: &Walk<'_>,
-        mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>,
-    ) -> Result<()> {
+    pub fn walk(&self, walk: &Walk<'_>, mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>) -> Result<()> {
         self.walk_from_floor(walk, NO_FLOOR, |step| match step {
             Step::Fragment(fragment) => visit(fragment),
             _ => Ok(true),
@@ -175,7 +171,7 @@ impl TableReader<'_> {
 
     /// Like `walk`, but skips files whose timestamps are all below `floor`. Only data at or above it is then complete.
     /// `visit` also gets each [`Step::Passed`], so that it can stop within a long run of deleted rows.
-    pub(crate) fn walk_from_floor(
+    pub fn walk_from_floor(
         &self,
         walk: &Walk<'_>,
         floor: Timestamp,

@@ -76,7 +76,7 @@ impl Store {
     }
 
     /// Whether a table may have any rows or tombstones.
-    pub(crate) fn has_rows(&self, id: TableId) -> bool {
+    pub fn has_rows(&self, id: TableId) -> bool {
         self.memory.has_rows(id)
     }
 }

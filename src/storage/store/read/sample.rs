@@ -24,9 +24,9 @@ const SCRATCH_LOG_BYTES: u64 = 1 << 20;
 const SCRATCH_CACHE_BYTES: u64 = 8 << 20;
 
 /// The merged rows and tombstones of some tokens, from one view. Later writes may appear in them.
-pub(crate) struct PinnedRows {
+pub struct PinnedRows {
     /// See the module's invariant.
-    pub(crate) position: Position,
+    pub position: Position,
     view: Arc<View>,
     ranges: std::vec::IntoIter<TokenRange>,
     current: Option<Merge<EncodedRow, FragmentStream>>,
@@ -34,13 +34,13 @@ pub(crate) struct PinnedRows {
 
 impl Store {
     /// The size of a table's SSTables and memtables; 0 for an unknown table.
-    pub(crate) fn table_size_bytes(&self, id: TableId) -> u64 {
+    pub fn table_size_bytes(&self, id: TableId) -> u64 {
         let view = self.memory.tables.load().get(&id).map(|table| table.view());
         view.map_or(0, |view| view.files.bytes() + view.memtable_bytes())
     }
 
     /// Opens an empty store in `directory`, in which those of `tables` that exist here can be loaded.
-    pub(crate) fn open_scratch(&self, directory: PathBuf, tables: &[TableId]) -> Result<Store> {
+    pub fn open_scratch(&self, directory: PathBuf, tables: &[TableId]) -> Result<Store> {
         let own = self.memory.tables.load_full();
         let known = tables.iter().filter_map(|id| own.get(id));
         // Its files are read once, so zstd would only cost time.
@@ -65,7 +65,7 @@ impl Store {
 
 impl TableReader<'_> {
     /// Pins the rows of `tokens`, which ascend. Fails if this node may lack some of them.
-    pub(crate) fn pin_rows(&self, id: TableId, tokens: Vec<TokenRange>) -> Result<PinnedRows> {
+    pub fn pin_rows(&self, id: TableId, tokens: Vec<TokenRange>) -> Result<PinnedRows> {
         let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
         let (view, position) = loop {
             let view = table.view();

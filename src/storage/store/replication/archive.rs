@@ -19,12 +19,12 @@ use crate::vfs::File;
 
 impl Store {
     /// The tables of logged batches that may have rows or tombstones.
-    pub(crate) fn batch_tables(&self) -> Vec<TableId> {
+    pub fn batch_tables(&self) -> Vec<TableId> {
         self.memory.batch_tables()
     }
 
     /// The number of the cluster's vnodes.
-    pub(crate) fn archived_vnode_bits(&self) -> VnodeBits {
+    pub fn archived_vnode_bits(&self) -> VnodeBits {
         self.identity.vnode_bits
     }
 

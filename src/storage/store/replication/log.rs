@@ -150,7 +150,7 @@ impl ReplicationLog<'_> {
 
     /// The latest time up to `through` for which [`ReplicationLog::log_since`] returns every record that was accepted
     /// so far. Unlike [`Store::close_through`], it refuses nothing. Blocks.
-    pub(crate) fn sync_through(&self, through: Stamp) -> Result<Stamp> {
+    pub fn sync_through(&self, through: Stamp) -> Result<Stamp> {
         // In a `periodic` table, a read repair is acknowledged before its sync. It has no mutation ID, so it does not
         // hold back the returned time.
         self.log_writer.sync()?;
@@ -158,18 +158,18 @@ impl ReplicationLog<'_> {
     }
 
     /// The position up to which reads see every record.
-    pub(crate) fn inserted_position(&self) -> Position {
+    pub fn inserted_position(&self) -> Position {
         self.memory.mutation_ids.lock().inserted()
     }
 
     /// Whether reads see every record that ends at or before `position`.
-    pub(crate) fn has_inserted(&self, position: Position) -> bool {
+    pub fn has_inserted(&self, position: Position) -> bool {
         let ids = self.memory.mutation_ids.lock();
         ids.inserted() >= position.min(ids.appended())
     }
 
     /// Retains the log from a position before all records that are not inserted yet, and returns that position.
-    pub(crate) fn begin_following_log(&self) -> Position {
+    pub fn begin_following_log(&self) -> Position {
         let inserted = self.inserted_position();
         let mut log = self.log.lock();
         // Discarded segments were flushed, and so inserted.
@@ -179,7 +179,7 @@ impl ReplicationLog<'_> {
     }
 
     /// Moves the position from which the log is retained, within [`crate::store::StoreOptions::log_kept_bytes_max`].
-    pub(crate) fn follow_log_from(&self, from: Option<Position>) {
+    pub fn follow_log_from(&self, from: Option<Position>) {
         self.log.lock().set_followed(from);
     }
 }

@@ -23,7 +23,7 @@ pub(in crate::store) const NO_FLOOR: Timestamp = Timestamp(i64::MIN);
 impl StreamSender<'_> {
     /// The floor of each table in which a replica may lack data of `slice`. `watermark` is that replica's reconciled
     /// watermark, and `started` is above the closed timestamps of this node's earlier runs. Reads no file.
-    pub(crate) fn missed_floors(
+    pub fn missed_floors(
         &self,
         slice: Slice,
         watermark: Stamp,

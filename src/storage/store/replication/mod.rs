@@ -113,7 +113,7 @@ impl Store {
 
 impl ReplicationState<'_> {
     /// Like `adopt`, where the mutations that are new here have no write timestamp below `floor`.
-    pub(crate) fn adopt_from_floor(&self, slice: Slice, ids: &ReceivedSet, floor: Timestamp) -> Result<()> {
+    pub fn adopt_from_floor(&self, slice: Slice, ids: &ReceivedSet, floor: Timestamp) -> Result<()> {
         self.log_writer.sync()?;
         let mut manifest = self.manifest.lock();
         if self.memory.withdrawn.load().contains_key(&slice) || self.memory.marks.load_full().is_foreign(slice) {
@@ -168,14 +168,14 @@ impl ReplicationState<'_> {
 
     /// The keyspace vnodes that got mutation IDs without their records while the closed timestamp was at least
     /// `closed`.
-    pub(crate) fn adopted_since(&self, closed: Stamp) -> BTreeSet<Slice> {
+    pub fn adopted_since(&self, closed: Stamp) -> BTreeSet<Slice> {
         let ids = self.memory.mutation_ids.lock();
         ids.adoptions.iter().filter(|(_, (at, _))| *at >= closed).map(|(slice, _)| *slice).collect()
     }
 
     /// Whether `others` include every mutation ID that the vnode had when it was lost. False after a restart, which
     /// forgets these IDs.
-    pub(crate) fn is_loss_covered(&self, slice: Slice, others: &Told) -> bool {
+    pub fn is_loss_covered(&self, slice: Slice, others: &Told) -> bool {
         let own = self.memory.mutation_ids.lock().before_loss.get(&slice).cloned();
         own.is_some_and(|own| others.covers(&Told::new(own, Floors::default())))
     }

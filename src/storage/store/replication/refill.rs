@@ -81,7 +81,7 @@ impl Refill {
     }
 
     /// Writes chunk `number` of a peer's file. Chunks must arrive in order. Chunk 0 abandons any unfinished file.
-    pub(crate) fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
+    pub fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
         if number == 0 {
             let spec = table_of(store, file.table)?.spec();
             self.writing = Some(self.new.import(&store.manifest, &spec, file.stamps, &self.tokens)?);

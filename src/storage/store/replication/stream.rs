@@ -20,8 +20,8 @@ use crate::store::{Access, Content, Store};
 
 /// The description of a pinned file, which a receiver gets before the file's chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StreamedFile {
-    pub(crate) table: TableId,
+pub struct StreamedFile {
+    pub table: TableId,
     /// The lowest and highest HLC timestamps of its records.
     pub(crate) stamps: (Stamp, Stamp),
     /// The approximate numbers of its partitions and rows in the requested vnodes.
@@ -29,19 +29,19 @@ pub(crate) struct StreamedFile {
     pub(crate) rows: u64,
     /// The stored size of the blocks that hold them, in bytes.
     pub(crate) bytes: u64,
-    pub(crate) pieces: u32,
+    pub pieces: u32,
 }
 
 wire_struct!(StreamedFile { table, stamps, partitions, rows, bytes, pieces });
 
 /// A file that stays readable, and on disk, until this is dropped.
-pub(crate) struct PinnedFile {
-    pub(crate) summary: StreamedFile,
+pub struct PinnedFile {
+    pub summary: StreamedFile,
     export: Export,
 }
 
 /// Finds and reads the data that another replica copies from this one.
-pub(crate) struct StreamSender<'a> {
+pub struct StreamSender<'a> {
     pub(super) memory: &'a Memory,
     flusher: Flusher<'a>,
     pub(super) reader: TableReader<'a>,
@@ -49,7 +49,7 @@ pub(crate) struct StreamSender<'a> {
 }
 
 impl Store {
-    pub(crate) fn stream_sender(&self) -> StreamSender<'_> {
+    pub fn stream_sender(&self) -> StreamSender<'_> {
         StreamSender {
             memory: &self.memory,
             flusher: self.flusher(),
@@ -65,12 +65,7 @@ impl StreamSender<'_> {
     /// # Errors
     /// If the files may lack data of these vnodes: one awaits a rebuild, a file is quarantined, or a table is being
     /// loaded.
-    pub(crate) fn pin(
-        &self,
-        keyspace: KeyspaceId,
-        vnodes: &BTreeSet<Vnode>,
-        piece_bytes: u64,
-    ) -> Result<Vec<PinnedFile>> {
+    pub fn pin(&self, keyspace: KeyspaceId, vnodes: &BTreeSet<Vnode>, piece_bytes: u64) -> Result<Vec<PinnedFile>> {
         let tokens = token_ranges(self.memory.vnode_bits, vnodes.iter().copied());
         let mut pinned = Vec::new();
         for table in self.memory.tables.load_full().values().filter(|table| table.spec().keyspace == keyspace) {
@@ -100,7 +95,7 @@ impl StreamSender<'_> {
     }
 
     /// Reads one piece of a pinned file. A file that turns out to be damaged is quarantined. Blocks.
-    pub(crate) fn read_piece(&self, file: &PinnedFile, piece: u32) -> Result<Bytes> {
+    pub fn read_piece(&self, file: &PinnedFile, piece: u32) -> Result<Bytes> {
         let read = file.export.read(piece).map_err(|error| match self.memory.tables.load().get(&file.summary.table) {
             Some(table) => self.quarantines.on_failed_read(table, error, Access::Disk),
             None => error,

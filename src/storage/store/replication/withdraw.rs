@@ -49,7 +49,7 @@ pub enum Cleared {
 }
 
 /// Removes the remaining data of vnodes that await a rebuild.
-pub(crate) struct VnodeClearer<'a> {
+pub struct VnodeClearer<'a> {
     memory: &'a Memory,
     compacting: &'a Compacting,
     flusher: Flusher<'a>,
@@ -59,7 +59,7 @@ pub(crate) struct VnodeClearer<'a> {
 }
 
 impl Store {
-    pub(crate) fn vnode_clearer(&self) -> VnodeClearer<'_> {
+    pub fn vnode_clearer(&self) -> VnodeClearer<'_> {
         VnodeClearer {
             memory: &self.memory,
             compacting: &self.compacting,
@@ -179,7 +179,7 @@ impl Ownership<'_> {
 
 impl VnodeClearer<'_> {
     /// Like `clear_withdrawn`, but the snapshots omit the `redundant` files.
-    pub(crate) fn clear_discarding(
+    pub fn clear_discarding(
         &self,
         keyspace: KeyspaceId,
         vnodes: &BTreeSet<Vnode>,

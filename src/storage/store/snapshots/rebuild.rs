@@ -17,7 +17,7 @@ use crate::store::tables::table::Table;
 use crate::store::tables::view::LiveFile;
 
 /// For each lost vnode that is being cleared, the HLC timestamp through which other replicas have all its local data.
-pub(crate) struct Redundant(pub(crate) BTreeMap<Vnode, Stamp>);
+pub struct Redundant(pub BTreeMap<Vnode, Stamp>);
 
 impl Redundant {
     /// Whether clearing the vnodes removes nothing from `file` that exists only here.
@@ -29,18 +29,18 @@ impl Redundant {
 
 /// The extra disk space that a rebuild can take, in bytes.
 #[derive(Default)]
-pub(crate) struct RebuildCost {
+pub struct RebuildCost {
     /// With full snapshots.
-    pub(crate) full: u64,
+    pub full: u64,
     /// With partial snapshots, for the files that they add.
-    pub(crate) partial: u64,
+    pub partial: u64,
     /// In either case, for the files that existing snapshots hold.
-    pub(crate) pinned: u64,
+    pub pinned: u64,
 }
 
 impl Snapshotter<'_> {
     /// The cost of rebuilding the vnodes of `redundant`.
-    pub(crate) fn rebuild_cost(&self, keyspace: KeyspaceId, redundant: &Redundant) -> RebuildCost {
+    pub fn rebuild_cost(&self, keyspace: KeyspaceId, redundant: &Redundant) -> RebuildCost {
         let vnodes: BTreeSet<Vnode> = redundant.0.keys().copied().collect();
         let pinned = self.snapshots.list().files();
         let mut cost = RebuildCost::default();

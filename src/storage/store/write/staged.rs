@@ -63,7 +63,7 @@ impl<'a> Staged<'a> {
 
 impl Store {
     /// A file in the data directory that has no name, and so vanishes with its handle or the process.
-    pub(crate) fn unnamed_file(&self) -> Result<Arc<dyn File>> {
+    pub fn unnamed_file(&self) -> Result<Arc<dyn File>> {
         static CREATED: AtomicU64 = AtomicU64::new(0);
 
         let path = self.directory().join(format!("scratch-{}", CREATED.fetch_add(1, Ordering::Relaxed)));
@@ -74,7 +74,7 @@ impl Store {
     }
 
     /// The memory in which a job may sort, in bytes.
-    pub(crate) fn sort_bytes(&self) -> usize {
+    pub fn sort_bytes(&self) -> usize {
         (self.options.memtable_budget_bytes / 8).min(SORT_BYTES_MAX) as usize
     }
 }

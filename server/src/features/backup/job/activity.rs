@@ -18,7 +18,7 @@ const READING_AGE_MAX: Duration = Duration::from_secs(60);
 /// The starts and ends of backups that this node has heard of.
 #[derive(Default)]
 pub(super) struct Activity {
-    count: AtomicU64,
+    pub count: AtomicU64,
     /// Wakes the scheduler.
     pub(super) noticed: Notify,
 }

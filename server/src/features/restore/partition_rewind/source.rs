@@ -65,7 +65,9 @@ impl Source {
             Reading { command: Recovery::PartitionRewind, wanted: &wanted, tables, present: Some(&view.state) };
         let past = Past::open(&repository, plan.clone(), reading).await.map_err(failed)?;
         let past = past.clear(&[]).map_err(hazardous)?;
-        let matched = ColumnMatch::of_live((old, &plan.state), (&view.table, &view.state))
+        let matched = view
+            .state
+            .match_columns(&view.table, old, &plan.state)
             .map_err(|reason| refused(&format!("{reason}; use `trefoil restore run --as`, and copy the rows")))?;
 
         let mut warnings = [removals, order.warnings.clone()].concat();

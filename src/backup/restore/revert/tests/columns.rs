@@ -15,7 +15,7 @@ fn expected(archive: &Archive, done: &[Reversal]) -> Vec<KeyedRow> {
         let stays = |column: Option<ColumnId>| {
             let selects = |it: &&Reversal| {
                 let whole = Reversal { columns: RevertedColumns::ALL, ..**it };
-                whole.selects(record).unwrap() && it.columns.covers(column)
+                selects(&whole, record).unwrap() && it.columns.covers(column)
             };
             done.iter().rfind(selects).is_none_or(|it| it.is_undo)
         };

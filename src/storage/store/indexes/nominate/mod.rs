@@ -26,7 +26,7 @@ use crate::store::tables::memory::Memory;
 use crate::store::tables::view::View;
 use crate::store::{Content, Store};
 use collector::Collector;
-pub(crate) use views::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
+pub use views::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 
 mod codes;
 mod collector;
@@ -60,7 +60,7 @@ struct Plan<'a> {
 }
 
 /// Answers a coordinator's commands to search an index or a materialized view.
-pub(crate) struct Nominator<'a> {
+pub struct Nominator<'a> {
     memory: &'a Memory,
     files: &'a Files,
     reader: TableReader<'a>,
@@ -68,7 +68,7 @@ pub(crate) struct Nominator<'a> {
 }
 
 impl Store {
-    pub(crate) fn nominator(&self) -> Nominator<'_> {
+    pub fn nominator(&self) -> Nominator<'_> {
         Nominator { memory: &self.memory, files: &self.files, reader: self.reader(), quarantines: self.quarantines() }
     }
 
@@ -86,7 +86,7 @@ impl Store {
 impl Nominator<'_> {
     /// Like `nominate`. If a shortlist is given, the vectors that the predicate scores are offered to it instead of
     /// being added to the answer. It may also get some from after the answer's end.
-    pub(crate) fn nominate_into(
+    pub fn nominate_into(
         &self,
         command: &NominateCommand,
         shortlist: Option<&mut ShortlistBuilder>,

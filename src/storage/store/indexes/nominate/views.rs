@@ -35,22 +35,22 @@ const WALKED_TERMS_MAX: u32 = if cfg!(test) { 20 } else { 8_192 };
 
 /// The limits on what one answer scans of sources without the index: the size of the SSTables in bytes, and the number
 /// of rows.
-pub(crate) const VIEW_SCANNED_BYTES_MAX: u64 = 64 << 20;
+pub const VIEW_SCANNED_BYTES_MAX: u64 = 64 << 20;
 const SCANNED_ROWS_MAX: u64 = 1_000_000;
 
 /// Asks a replica for the terms of a view.
-pub(crate) struct ViewCommand<'a> {
-    pub(crate) table: TableId,
+pub struct ViewCommand<'a> {
+    pub table: TableId,
     /// See [`ViewKeys::hash`].
-    pub(crate) hash: u64,
-    pub(crate) range: &'a ViewRange,
+    pub hash: u64,
+    pub range: &'a ViewRange,
     /// The token of the table's only partition that can have these terms, if there is one.
-    pub(crate) token: Option<Token>,
+    pub token: Option<Token>,
     /// The replica must be able to serve all these vnodes of the table, and ignores all others.
-    pub(crate) vnodes: &'a VnodeSet,
+    pub vnodes: &'a VnodeSet,
     /// The answer ends after this many terms, or this many bytes of them.
-    pub(crate) limit_terms: usize,
-    pub(crate) limit_bytes: usize,
+    pub limit_terms: usize,
+    pub limit_bytes: usize,
 }
 
 /// The state of one view nomination: the first terms found so far, and the horizon.
@@ -74,11 +74,7 @@ impl Nominator<'_> {
     ///
     /// # Errors
     /// Those of [`crate::store::Store::nominate`].
-    pub(crate) fn nominate_view(
-        &self,
-        command: &ViewCommand<'_>,
-        access: Access,
-    ) -> Result<(Option<ViewTerms>, ReadCost)> {
+    pub fn nominate_view(&self, command: &ViewCommand<'_>, access: Access) -> Result<(Option<ViewTerms>, ReadCost)> {
         let version = || self.memory.tables.load().get(&command.table).map(|table| table.view().files.version());
         for _ in 1..LOOKS_MAX {
             let before = version();
@@ -91,7 +87,7 @@ impl Nominator<'_> {
     }
 
     /// Estimates the work of scanning a table, in rows. Every `row_bytes` bytes count as one more row.
-    pub(crate) fn scan_work(&self, table: TableId, row_bytes: u64) -> u64 {
+    pub fn scan_work(&self, table: TableId, row_bytes: u64) -> u64 {
         let tables = self.memory.tables.load();
         let Some(view) = tables.get(&table).map(|table| table.view()) else { return 0 };
         let rows: u64 = view.files.iter().map(|file| file.sstable.stats().rows).sum();
