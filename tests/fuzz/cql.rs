@@ -132,7 +132,7 @@ pub fn cql_statement(data: &[u8]) {
 }
 
 /// Each selector must fail or yield a value of the type that it declares.
-fn evaluate_selectors(Parsed { statement, markers }: Parsed, context: &Context) {
+fn evaluate_selectors(Parsed { statement, markers, .. }: Parsed, context: &Context) {
     static INPUTS: LazyLock<Vec<Option<Bytes>>> = LazyLock::new(|| {
         let table = CLUSTER.table(TABLE).expect("the table");
         let row = json::columns(ROW.as_bytes(), table).expect("a row");

@@ -24,6 +24,8 @@ pub struct Statement {
     pub plan: Plan,
     /// Whether running it twice with the same default timestamp has the effect of running it once.
     pub is_idempotent: bool,
+    /// Its text without its values; empty unless it reads or writes rows.
+    pub normalized: String,
 }
 
 /// The plan of a statement, by its kind.
@@ -54,12 +56,7 @@ pub enum Admin {
 
 /// Parses `text` and resolves it against `state`. Tables without a keyspace are looked up in `keyspace`.
 pub fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<Statement> {
-    prepare_normalized(state, keyspace, text).map(|(statement, _)| statement)
-}
-
-/// Like [`prepare`], and also returns the text without its values. That is empty unless it reads or writes rows.
-pub fn prepare_normalized(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<(Statement, String)> {
-    let (Parsed { statement, markers }, vector, normalized) = syntax::parse_with_vector(text)?;
+    let Parsed { statement, markers, vector, normalized } = syntax::parse(text)?;
     let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
     let mut binder = Binder::new(&types, &markers);
 
@@ -99,7 +96,7 @@ pub fn prepare_normalized(state: &ClusterState, keyspace: Option<&str>, text: &s
     };
     let normalized = if matches!(plan, Plan::Use(_) | Plan::Admin(_)) { String::new() } else { normalized };
     let variables = variables.into_iter().map(spec).collect();
-    Ok((Statement { variables, partition_key_indexes, plan, is_idempotent }, normalized))
+    Ok(Statement { variables, partition_key_indexes, plan, is_idempotent, normalized })
 }
 
 /// The tables that `text` reads or writes, whether or not they exist: the right that it needs, the keyspace and the

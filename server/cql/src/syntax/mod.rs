@@ -46,13 +46,8 @@ pub const NESTING_MAX: usize = 64;
 /// The maximum number of bind markers of a statement: the protocol counts values in 16 bits.
 pub const MARKERS_MAX: usize = 65_535;
 
-/// Parses one statement, with or without a closing semicolon. Of `ORDER BY ... ANN OF`, the tree has only the column.
+/// Parses one statement, with or without a closing semicolon.
 pub fn parse(text: &str) -> Result<Parsed> {
-    parse_with_vector(text).map(|(parsed, ..)| parsed)
-}
-
-/// Like [`parse`], and also returns what follows ANN OF, and the text without its values.
-pub(crate) fn parse_with_vector(text: &str) -> Result<(Parsed, Option<Expr>, String)> {
     if text.len() > TEXT_MAX_BYTES {
         let length = text.len();
         return Err(Error::invalid(format!("the statement has {length} bytes, and the limit is {TEXT_MAX_BYTES}")));
@@ -76,7 +71,7 @@ pub(crate) fn parse_with_vector(text: &str) -> Result<(Parsed, Option<Expr>, Str
     }
 
     let normalized = parser.normalizer.map(Normalizer::finish).unwrap_or_default();
-    Ok((Parsed { statement, markers: parser.markers }, parser.vector, normalized))
+    Ok(Parsed { statement, markers: parser.markers, vector: parser.vector, normalized })
 }
 
 /// Parses the relations of a view's WHERE clause.

@@ -10,6 +10,10 @@ pub struct Parsed {
     pub statement: Statement,
     /// One entry for each marker, in order: its name if it has one.
     pub markers: Vec<Option<String>>,
+    /// What follows `ORDER BY ... ANN OF`. The statement has only the column.
+    pub vector: Option<Expr>,
+    /// The text without its values.
+    pub normalized: String,
 }
 
 /// One statement.

@@ -1,6 +1,6 @@
 //! The text of a statement without its values.
 
-use trefoil_cql::statement::prepare_normalized;
+use trefoil_cql::statement::prepare;
 use trefoil_cql::syntax::NORMALIZED_BYTES_MAX;
 
 use crate::bench::{Bench, KEYSPACE};
@@ -8,8 +8,8 @@ use crate::targets::SCHEMA;
 
 #[track_caller]
 fn normalized(bench: &Bench, text: &str) -> String {
-    match prepare_normalized(&bench.node.state, Some(KEYSPACE), text) {
-        Ok((_, normalized)) => normalized,
+    match prepare(&bench.node.state, Some(KEYSPACE), text) {
+        Ok(statement) => statement.normalized,
         Err(error) => panic!("{text}: {error}"),
     }
 }

@@ -70,7 +70,8 @@ impl Shape {
 impl Shaped {
     /// See [`statement::prepare`].
     pub(crate) fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> trefoil_cql::Result<Shaped> {
-        let (statement, text) = statement::prepare_normalized(state, keyspace, text)?;
+        let mut statement = statement::prepare(state, keyspace, text)?;
+        let text = std::mem::take(&mut statement.normalized);
         let target = match &statement.plan {
             Plan::Select(select) => Some((select.stored_table().id, qualified(select.keyspace(), select.table()))),
             plan => plan.modifications().first().map(|it| (it.table().id, qualified(it.keyspace(), it.table()))),

@@ -241,17 +241,13 @@ impl Certificates {
         nodes.retain(|node| *node != self.cluster.node() && self.check_callers_are_verified().is_ok());
         let exchange = |node: NodeId| async move {
             let body = CertificateCall { issuer_keys: Some(self.known_keys()), ..CertificateCall::default() };
-            match self
+            let answer = self
                 .cluster
                 .rpc
                 .call(node, CallKind::Certificate, body.encode_to_vec().into(), EXCHANGE_TIMEOUT)
                 .await
-            {
-                Ok(answer) => self.add_keys(IssuerKeys::decode(answer).ok()?).await,
-                // An earlier release. The node asks by itself after its upgrade.
-                Err(error) if lacks_issuer(&error) => {}
-                Err(_) => return None,
-            }
+                .ok()?;
+            self.add_keys(IssuerKeys::decode(answer).ok()?).await;
             Some(node)
         };
         join_all(nodes.into_iter().map(exchange)).await.into_iter().flatten().collect()

@@ -85,8 +85,7 @@ impl<'a> Traces<'a> {
 
         let mut traces: Vec<v1::Trace> = Vec::new();
         let take = |_: NodeId, answer: v1::TraceList| {
-            // Nodes of earlier releases ignore that part of the query.
-            traces.extend(answer.traces.into_iter().filter(|trace| trace.traceparent.contains(&self.parent_trace_id)));
+            traces.extend(answer.traces);
             traces.cold_sort_by_key(|trace| Reverse(trace.started_us));
             traces.truncate(limit);
         };
