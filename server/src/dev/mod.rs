@@ -146,7 +146,7 @@ pub struct ExtraOptions {
     #[arg(long)]
     pub expose: bool,
     /// Also stop when standard input closes. For programs that start a cluster as a child process.
-    #[arg(long = "exit-with-stdin", alias = "until-input-ends")]
+    #[arg(long = "exit-with-stdin")]
     pub until_input_ends: bool,
     /// Use a new directory under TMPDIR, and remove it with all data at exit.
     #[arg(long, conflicts_with = "dir")]

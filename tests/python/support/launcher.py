@@ -57,7 +57,7 @@ def launch(
         directory = directory or Path(scratch, "dev")
         output = Path(scratch, "dev.out")
         # The benchmark also starts releases, which know only this name of --exit-with-stdin.
-        command = [binaries / "trefoild", "dev", "--until-input-ends", *words]
+        command = [binaries / "trefoild", "dev", "--exit-with-stdin", *words]
         if "--temporary" not in words:
             command += ["--dir", directory]
         with output.open("w") as file:
