@@ -8,6 +8,7 @@
 //!        this node is the first of them ─────────────────► decide: new cluster ID, members numbered in order
 //!        another is the first ───────────────────────────► poll again until it has decided
 //!     one lists other members, or refuses ───────────────► stop, with the reason
+//!  the state is below the last release's level ──────────► stop if an older build answers (migration.rs)
 //!  then: record in the metadata log that this node has started, and wait for the commit
 //! ```
 //!
@@ -36,12 +37,13 @@ use messages::{Hello, Introduction, first_difference, witness_difference, witnes
 
 pub(crate) mod certificate;
 mod messages;
+mod migration;
 mod moves;
 #[cfg(test)]
 mod tests;
 pub(crate) mod token;
 
-/// For tests: the variable that founds a cluster without a witness at an earlier level.
+/// For tests: the variable that founds a cluster without a witness at the level of the last release.
 pub(crate) const FOUNDING_LEVEL: &str = "TREFOIL_FOUNDING_LEVEL";
 
 /// The first initial member.
@@ -114,6 +116,19 @@ pub enum BootstrapError {
         address: String,
         /// The reason that it gave.
         reason: String,
+    },
+    /// The cluster is below the lowest level at which this build serves, and has not been stopped.
+    #[error(
+        "{address} runs an older build at cluster level {level}, and this build needs level {needed}; finish the \
+         upgrade with release 0.1.3, or stop all nodes first and then start them with this build (see \
+         docs/upgrading.md)",
+        needed = Level::RELEASED
+    )]
+    OlderBuild {
+        /// The address of the node that runs it.
+        address: String,
+        /// The cluster's level.
+        level: Level,
     },
     /// The members contradict each other.
     #[error(transparent)]
@@ -245,7 +260,8 @@ impl BootstrapHandler {
 }
 
 /// Establishes this node's identity, waits for the cluster's bootstrap if necessary, and opens the metadata log, which
-/// `handler` serves from then on. The caller must then call [`MetadataLog::directory_checked`].
+/// `handler` serves from then on. The caller must then call [`MetadataLog::directory_checked`], and must not use the
+/// state before [`BootstrapHandler::migrate`] has returned.
 ///
 /// The start is reported to systemd after the last local check, and before the first wait for another node.
 pub(crate) async fn enter(
@@ -265,6 +281,7 @@ pub(crate) async fn enter(
 
             handler.empty.get_or_init(|| ());
             let (id, state) = await_bootstrap(handler, &*rpc, timing).await?;
+            handler.refuse_older_builds(&*rpc, &state).await?;
             files.begin(id, &state)?;
             files
                 .read_state()?
@@ -277,7 +294,9 @@ pub(crate) async fn enter(
     systemd::report_started();
 
     handler.identity.get_or_init(|| (saved.state.cluster(), saved.node));
+    handler.refuse_older_builds(&*rpc, &saved.state).await?;
     handler.check_move(&*rpc, saved.node, &saved.state).await?;
+
     let is_founding = saved.state.epoch() == Epoch::default() && saved.node == FOUNDER;
     let log = RaftLog::open(files, saved, rpc, timing).await?;
     drop(handler.log.set(log));
@@ -451,7 +470,7 @@ fn own_node_id(config: &BootstrapConfig, state: &ClusterState) -> Result<NodeId,
 
 fn founding_level() -> Level {
     let given = std::env::var(FOUNDING_LEVEL).ok().and_then(|text| text.parse().ok()).map(Level);
-    given.filter(|level| (Level::ONE..Level::NEWEST).contains(level)).unwrap_or(Level::NEWEST)
+    given.filter(|level| *level == Level::RELEASED).unwrap_or(Level::NEWEST)
 }
 
 /// Builds the first state of a new cluster.

@@ -276,9 +276,7 @@ fn classify(status: &Status, token: &JoinToken) -> Failure {
     match status.code() {
         Code::PermissionDenied | Code::FailedPrecondition | Code::InvalidArgument => Failure::Final(text),
         Code::Unimplemented => Failure::Final(
-            "that port does not admit nodes; give a node's client address, not its peer address, and finish any \
-             upgrade with `trefoil upgrade finish`"
-                .to_owned(),
+            "that port does not admit nodes; give a node's client address, not its peer address".to_owned(),
         ),
         Code::Unavailable if std::error::Error::source(status).is_none() => Failure::Transient(text),
         _ if token.authority.is_some() => Failure::Transient(format!("{text}; is that a client address?")),

@@ -2,13 +2,15 @@
 //!
 //! ```text
 //!   listeners ─► lanes, with the peer port open for single calls ─► identity (bootstrap, metadata log)
-//!     ─► store (replays its log) ─► handshake: is any data missing? ─► clock and mutation IDs ─► replica threads
-//!     ─► lanes coordinate, links are dialled ─► metadata caught up ─► client port ─► serving
+//!     ─► migration of an older cluster ─► store (replays its log) ─► handshake: is any data missing?
+//!     ─► clock and mutation IDs ─► replica threads ─► lanes coordinate, links are dialled
+//!     ─► metadata caught up ─► client port ─► serving
 //! ```
 //!
 //! **Invariants:**
 //! - No mutation ID is assigned until the start timestamp of this run is below the persisted clock bound.
 //! - The client port opens last, and only with a fully recovered store (B122) and the latest available metadata.
+//! - The store opens only at the cluster level of the last release or above.
 //! - The store knows a table before a request can refer to it.
 
 mod address_book;
@@ -37,11 +39,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::TryFutureExt;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Identity, Instant, NodeId, Stamp};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::TableLabel;
@@ -246,11 +249,17 @@ impl Node {
     /// have appeared.
     pub async fn start(settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
         let transport = Transport::open(&settings.transport, &settings.birth.cluster)?;
-        Node::launch(transport, settings, vfs).await
+        Node::launch(transport, settings, vfs, &|_| ()).await
     }
 
-    /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
-    pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
+    /// As [`Node::start`], for a caller that has opened the transport for a port of its own. `progress` gets what
+    /// the start waits for.
+    pub(crate) async fn launch(
+        net: Transport,
+        settings: NodeSettings,
+        vfs: Arc<dyn Vfs>,
+        progress: &(dyn Fn(&str) + Sync),
+    ) -> Result<Node, StartError> {
         let listener = listen(settings.peer_setting(), &settings.peer_address)?;
         let acceptor = Acceptor::new(&connections::PEER, listener, &net);
         let (client_ports, settings) = Claimed::new(settings)?;
@@ -272,7 +281,15 @@ impl Node {
         let directory = &settings.data_directory;
         let log = bootstrap::enter(&handler, vfs.clone(), directory, rpc.clone(), Timing::default()).await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), directory));
-        handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
+
+        // These run together: a voter takes no part before the check, and the check waits for other nodes.
+        let without_others = settings.replication.without_others;
+        let check = handshake::check_directory(&*rpc, &*log, &heard, ceiling.read()?, without_others);
+        let migration = handler.migrate(&*rpc, &log, progress);
+        let (is_older_copy, ()) = tokio::try_join!(check.map_err(BootstrapError::Core), migration)?;
+        if is_older_copy {
+            handshake::learn_metadata(&*log, &heard, without_others).await?;
+        }
 
         let state = log.state();
         let settings = backups::with_cluster_defaults(settings, &state);
@@ -430,8 +447,7 @@ fn open(port: TcpSocket, setting: &'static str, address: &str) -> Result<TcpList
     listen::open(port).map_err(|source| StartError::Listen { setting, address: address.to_owned(), source })
 }
 
-/// Removes the file from which version 0.1.2 would continue its counter shards after a downgrade, although this run may
-/// have replaced their data.
+/// Removes the counter shards that release 0.1.2 saves at a clean stop. They are outdated once a later build has run.
 fn remove_kept_shards(vfs: &dyn Vfs, directory: &Path) -> trefoil_model::Result<()> {
     let path = directory.join("counters");
     if vfs.exists(&path)? {
@@ -521,10 +537,6 @@ fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
     specs
 }
 
-fn record_loading_tables(store: &Store, state: &ClusterState) -> trefoil_model::Result<()> {
-    if state.level() >= Level::FOUR { store.table_lifecycle().record_loading_tables() } else { Ok(()) }
-}
-
 /// The size of a commit log segment: up to a quarter more than configured, depending on the node's ID. Replicas receive
 /// the same writes, so with equal sizes they would all begin a new segment at the same time. That takes several syncs,
 /// and writes at QUORUM would wait for them.
@@ -553,7 +565,7 @@ async fn open_store(
             if tiny_store::is_on() {
                 store.use_tiny_blocks();
             }
-            record_loading_tables(&store, state)?;
+            store.table_lifecycle().record_loading_tables()?;
             store.indexer().set_indexes(state.tables());
             store.follow_bases(|table| state.loads().is_hydrating(table));
             store.purge_rules().set_purge_rules(|table| state.purge_rule(table));

@@ -193,9 +193,11 @@ async fn run(
         settings.auth.open_audit_log().map_err(StartError::Audit)?;
     }
 
-    let progress = "contacting the other members, then replaying the commit log";
-    health.set(Condition::Starting(progress.to_owned()));
-    systemd::report_status(progress);
+    let progress = |text: &str| {
+        health.set(Condition::Starting(text.to_owned()));
+        systemd::report_status(text);
+    };
+    progress("contacting the other members, then replaying the commit log");
     let removed = async {
         tokio::select! {
             reason = removal::expelled(&config.node.data_dir) => reason,
@@ -203,7 +205,7 @@ async fn run(
         }
     };
     let started = tokio::select! {
-        started = Node::launch(transport, settings, vfs) => started?,
+        started = Node::launch(transport, settings, vfs, &progress) => started?,
         signal = signals.next_signal() => {
             tracing::info!(signal, "stopped during startup");
             return Ok(());

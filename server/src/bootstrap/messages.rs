@@ -9,7 +9,7 @@ use trefoil_model::{NodeId, Result};
 use super::InitialMember;
 
 const VERSION_PLAIN: u8 = 1;
-/// Level 2: ends with the ID of the witness.
+/// Ends with the ID of the witness.
 const VERSION_WITH_WITNESS: u8 = 2;
 
 /// The settings of a node with an empty data directory.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil_meta::metadata::{ClusterState, Level, NodeAddresses};
+use trefoil_meta::metadata::{ClusterState, NodeAddresses};
 use trefoil_model::{Error, NodeId, Result};
 use trefoil_proto::v1;
 
@@ -25,32 +25,19 @@ impl BootstrapHandler {
         sender.is_some_and(|sender| sender.node_id == node.0 && Some(sender) != self.addresses.own_message())
     }
 
-    /// Refuses new addresses at cluster level 1, and a copy of the directory of a node that is still running.
+    /// Refuses a copy of the directory of a node that is still running.
     pub(super) async fn check_move(&self, rpc: &dyn PeerRpc, node: NodeId, state: &ClusterState) -> Result<()> {
         let configured = self.configured_addresses(node, 0);
         let Some(recorded) = state.addresses(node).filter(|recorded| recorded.differs_from(&configured)) else {
             return Ok(());
         };
 
-        let subject = format!("node {node} of cluster {}", state.name());
-        if state.level() < Level::TWO {
-            let (what, old, new) = match recorded.peer_address == configured.peer_address {
-                true => ("client", recorded.client_address, configured.client_address),
-                false => ("peer", recorded.peer_address, configured.peer_address),
-            };
-            let reason = format!(
-                "its {what} address was {old} at bootstrap, but the settings say {new}; an address cannot change at \
-                 cluster level 1, so check data_dir, or start at the old address and run `trefoil upgrade finish` first"
-            );
-            return Err(Error::invalid(subject, reason));
-        }
-
         if self.has_twin(rpc, node, &recorded.peer_address).await {
             let reason = format!(
                 "it is already running at {}, so this data directory is a copy; stop that process or check data_dir",
                 recorded.peer_address
             );
-            return Err(Error::invalid(subject, reason));
+            return Err(Error::invalid(format!("node {node} of cluster {}", state.name()), reason));
         }
 
         tracing::info!(from = recorded.peer_address, to = configured.peer_address, "starting with new addresses");

@@ -127,20 +127,3 @@ async fn a_directory_belongs_to_one_node_in_one_zone() {
         nodes.sites[1].config = config.clone();
     }
 }
-
-#[tokio::test]
-async fn an_address_cannot_change_at_level_1() {
-    let mut nodes = Nodes::new(&["a"]);
-    let site = &mut nodes.sites[0];
-    let members =
-        vec![Member { zone: site.config.zone.clone(), peer_address: "old:1".into(), client_address: "old:2".into() }];
-    let birth = Birth { cluster: Uuid::new_v4(), name: "demo".into(), vnode_bits: site.config.vnode_bits, members };
-    let files = Files::open(Arc::new(site.vfs.clone()), std::path::Path::new("data")).unwrap();
-    files.begin(NodeId(1), &trefoil_meta::metadata::birth_at(&birth, Level::ONE).unwrap()).unwrap();
-    drop(files);
-    for expected in ["its peer address was old:1", "its client address was old:2"] {
-        let text = refusal(site).await;
-        assert!(text.contains(expected) && text.contains("trefoil upgrade finish"), "{text}");
-        site.config.peer_address = "old:1".into();
-    }
-}

@@ -35,6 +35,7 @@ mod fork;
 mod gate;
 mod held;
 mod latest;
+mod levels;
 mod log_store;
 mod machine;
 mod membership;
@@ -53,6 +54,7 @@ mod wire;
 
 pub(crate) use files::Files;
 pub(crate) use latest::latest_state;
+pub(crate) use levels::{later_level, pin_all};
 pub use raft_log::RaftLog;
 pub(crate) use retired::RetiredTypes;
 pub use voters::voters;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use trefoil_cluster::liveness::OwnClock;
+use trefoil_meta::metadata::Level;
 use trefoil_meta::ring::Ring;
 use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
@@ -70,9 +71,10 @@ fn too_far_ahead(offsets: &[i64], down_us: i64) -> Option<i64> {
     (off_us > AHEAD_MAX_US).then_some(off_us)
 }
 
-/// The report of a starting node. It has only the clock, for other nodes that start at the same time.
+/// The report of a starting node. It has only the clock and the build's level, for other nodes that start at the same time.
 pub(super) fn report_while_starting() -> Bytes {
-    v1::NodeReport { clock_us: clock::wall_us(), ..v1::NodeReport::default() }.encode_to_vec().into()
+    let report = v1::NodeReport { clock_us: clock::wall_us(), level_max: Level::NEWEST.0, ..v1::NodeReport::default() };
+    report.encode_to_vec().into()
 }
 
 /// How far the clock of `node` is ahead of this node's, in microseconds, corrected by half of the round trip.

@@ -1,5 +1,5 @@
-//! Finds nodes that have moved, and announces this node's addresses. Runs from cluster level 2 on, and from the moment
-//! that the node knows its identity: the rest of the start needs other nodes.
+//! Finds nodes that have moved, and announces this node's addresses. Runs from the moment that the node knows its
+//! identity: the rest of the start needs other nodes.
 //!
 //! ```text
 //!  announce ─► exchange announcements with members and seeds ─► calls and links use them ─► Raft has a quorum ─► record
@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use trefoil_meta::metadata::{ClusterState, Entry, Level};
+use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::NodeId;
 use trefoil_proto::v1;
 
@@ -59,9 +59,6 @@ pub(super) fn start(settings: &NodeSettings, port: &Arc<PeerPort>, rpc: &Arc<Add
     let mut task = JoinSet::new();
     task.spawn(async move {
         let log = discovery.port.bootstrap.opened_log().await;
-        if log.watch().wait_for(|_| log.state().level() >= Level::TWO).await.is_err() {
-            return;
-        }
         discovery.addresses().learn_recorded(&log.state());
         discovery.announce(log.me());
         tokio::join!(discovery.keep_exchanging(&log), discovery.keep_recorded(&log));

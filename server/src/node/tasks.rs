@@ -104,7 +104,7 @@ impl Follower {
             store.follow_bases(|table| next.loads().is_hydrating(table));
             store.indexer().set_indexes(next.tables());
             store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
-            super::record_loading_tables(store, &next)?;
+            store.table_lifecycle().record_loading_tables()?;
             replication.take_up(&next)
         });
         let set = set.await;

@@ -11,7 +11,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
-use trefoil_meta::metadata::Entry;
+use trefoil_meta::metadata::{Entry, Level};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
     ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableId, TableOptions, Type, VnodeBits,

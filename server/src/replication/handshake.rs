@@ -46,23 +46,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A position after every keyspace vnode. A peer that is asked to start there reports only the clock.
 const LAST: Slice = (KeyspaceId(u32::MAX), Vnode(u32::MAX));
 
-/// Waits for the latest metadata if the data directory is an older copy, which the peers' record of this node's clock
-/// reveals. `ceiling` is the persisted clock bound that was found on disk.
+/// Returns whether the data directory is an older copy, which the peers' record of this node's clock reveals, and
+/// reports that to the log. `ceiling` is the persisted clock bound that was found on disk.
 ///
 /// # Errors
 /// Fails if the peers' record of the clock cannot be saved.
-pub async fn learn_metadata(
+pub async fn check_directory(
     rpc: &dyn PeerRpc,
     log: &dyn MetadataLog,
     heard: &HeardClocks,
     ceiling: Stamp,
     without_others: WithoutOthers,
-) -> trefoil_model::Result<()> {
+) -> trefoil_model::Result<bool> {
     let quorum_suffices = without_others == WithoutOthers::Start;
     // A directory without a clock bound has never been used by a node, so it has reported nothing.
     if ceiling == Stamp::default() {
         log.directory_checked(false, quorum_suffices);
-        return Ok(());
+        return Ok(false);
     }
 
     let own = log.me();
@@ -74,14 +74,22 @@ pub async fn learn_metadata(
 
     let is_older = heard.of(own) > ceiling;
     log.directory_checked(is_older, quorum_suffices);
-    if !is_older {
-        return Ok(());
-    }
+    Ok(is_older)
+}
 
+/// Waits for the latest metadata, for a data directory that is an older copy.
+///
+/// # Errors
+/// Fails if the node starts alone, and cannot record that it still has to reset its change streams.
+pub async fn learn_metadata(
+    log: &dyn MetadataLog,
+    heard: &HeardClocks,
+    without_others: WithoutOthers,
+) -> trefoil_model::Result<()> {
     tracing::warn!("the data directory is an older copy; fetching the latest metadata before using it");
 
     // This precedes the new clock bound, so the next start repeats it after a crash.
-    while let Err(error) = stream_resets::after_rollback(log, heard.of(own)).await {
+    while let Err(error) = stream_resets::after_rollback(log, heard.of(log.me())).await {
         if without_others == WithoutOthers::Start {
             tracing::warn!(%error, "starting alone, with the outdated metadata of the data directory");
             return DeferredReset::new(heard.vfs.clone(), &heard.directory).schedule();

@@ -11,9 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::join_all;
-use prost::Message;
 use tonic::Status;
 use trefoil_meta::metadata::{Applied, Entry, Level};
 use trefoil_model::NodeId;
@@ -24,12 +21,10 @@ use crate::admin::commit::applied_everywhere;
 use crate::admin::names::known_node;
 use crate::cluster::Cluster;
 use crate::features::status::admin::reports::NodeReports;
+use crate::metadata_log::pin_all;
 
 /// How long the metadata log may take for each of the two entries.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a node may take to pin its directory.
-const PIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the answer waits for the live nodes to apply the new level.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,7 +77,7 @@ impl UpgradeAdmin {
         probe.map_err(|error| Status::unavailable(format!("cannot finish the upgrade: {error}")))?;
 
         let (present, left_out): (Vec<NodeId>, Vec<NodeId>) = reports.keys().partition(|node| reports[node].is_some());
-        self.pin_all(&present, level).await?;
+        pin_all(&*self.cluster.log, &*self.cluster.rpc, &present, level).await.map_err(|cause| interrupted(&cause))?;
 
         let proposed = self.cluster.log.propose(Entry::LevelRaised(level), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| interrupted(&error.to_string()))?;
@@ -100,20 +95,6 @@ impl UpgradeAdmin {
         let nodes: Vec<NodeId> = self.cluster.state().ring().members().map(|node| node.id).collect();
         let reports = self.reports.of_nodes(&nodes, &v1::StatusRequest::default()).await;
         nodes.into_iter().zip(reports).collect_map()
-    }
-
-    /// Returns once the directory of each of `nodes` durably refuses builds below `level`.
-    async fn pin_all(&self, nodes: &[NodeId], level: Level) -> Result<(), Status> {
-        let body = &Bytes::from(v1::PinLevelCall { level: level.0 }.encode_to_vec());
-        let pin = |node: NodeId| async move {
-            let pinned = match node == self.cluster.node() {
-                true => self.cluster.log.handle(v1::CallKind::PinLevel, body.clone()).await,
-                false => self.cluster.rpc.call(node, v1::CallKind::PinLevel, body.clone(), PIN_TIMEOUT).await,
-            };
-            pinned.err().map(|error| format!("node {} is {error}", node.0))
-        };
-        let failures: Vec<String> = join_all(nodes.iter().copied().map(pin)).await.into_iter().flatten().collect();
-        if failures.is_empty() { Ok(()) } else { Err(interrupted(&failures.join("; "))) }
     }
 }
 
@@ -151,18 +132,18 @@ mod tests {
     /// The obstacles if node 1 is upgraded and sees node 2 in this state, and node 2 announces this level.
     fn found(state: &str, level_max: Option<u32>, down: &[u32]) -> String {
         let peers = vec![v1::PeerView { node: 2, state: state.to_owned(), ..v1::PeerView::default() }];
-        let first = v1::NodeReport { level_max: 2, peers, ..v1::NodeReport::default() };
+        let first = v1::NodeReport { level_max: 7, peers, ..v1::NodeReport::default() };
         let second = level_max.map(|level_max| v1::NodeReport { level_max, ..v1::NodeReport::default() });
         let reports = Reports::from([(NodeId(1), Some(first)), (NodeId(2), second)]);
-        obstacles(&reports, &down.iter().copied().map(NodeId).collect(), Level::TWO).join("; ")
+        obstacles(&reports, &down.iter().copied().map(NodeId).collect(), Level::SEVEN).join("; ")
     }
 
     #[test]
     fn old_and_silent_nodes_are_named_and_only_dead_ones_can_be_left_out() {
-        assert_eq!(found("alive", Some(2), &[]), "");
-        assert_eq!(found("alive", Some(3), &[2]), "");
+        assert_eq!(found("alive", Some(7), &[]), "");
+        assert_eq!(found("alive", Some(8), &[2]), "");
         for down in [&[][..], &[2]] {
-            assert_eq!(found("alive", Some(0), down), "node 2 supports only level 1, not 2 (upgrade it)");
+            assert_eq!(found("alive", Some(6), down), "node 2 supports only level 6, not 7 (upgrade it)");
         }
         assert!(found("unlinked", None, &[1]).ends_with("--down 2)"));
         assert!(found("alive", None, &[2]).contains("still sends heartbeats"));
