@@ -52,7 +52,6 @@ mod bad_requests;
 mod bad_starts;
 mod basics;
 mod before_backup;
-mod below_level_3;
 mod bucket;
 mod bucket_size;
 mod bucket_throttling;

@@ -1,5 +1,7 @@
 //! Data that a release has stored opens in this build. `tests/releases/make.sh` describes the fixtures.
 
+mod full_stop;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +10,7 @@ use std::time::UNIX_EPOCH;
 use serde_json::Value;
 use tempfile::TempDir;
 use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::RestoreRequest;
 use trefoil_proto::v1::restore_request::When;
 
@@ -24,7 +27,7 @@ const RELEASES: [&str; 6] = ["0ae2ea8", "24c24626", "48f3a47e", "fe99cf10", "c34
 const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
-pub const PORT: u16 = 11_440;
+const PORT: u16 = 11_440;
 
 /// The names of all fixtures.
 fn releases() -> Vec<String> {
@@ -34,7 +37,7 @@ fn releases() -> Vec<String> {
     names
 }
 
-pub fn unpack(release: &str) -> TempDir {
+fn unpack(release: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let archive = format!("{FIXTURES}/{release}.tar.gz");
     assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(directory.path()).status().unwrap().success());
@@ -233,7 +236,7 @@ fn recorded_events(fixture: &TempDir, name: &str) -> BTreeSet<String> {
 async fn end(dev: Dev) {
     drop(dev);
     until("the ports are free for the next fixture", async || {
-        (PORT..PORT + 23).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
+        (PORT..PORT + 34).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
     })
     .await;
 }
@@ -316,9 +319,8 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         }
         if is_level_3(&fixture) {
             check_level_3(&fixture, &endpoint).await;
-        } else if has_cql(&fixture) {
-            crate::below_level_3::check(&endpoint, &fixture.path().join("dev")).await;
         }
+        assert_eq!(json_of(&endpoint, "upgrade status").await["level"], Level::RELEASED.0, "{release}");
         assert!(trefoil(&endpoint, &["snapshot", "list"]).await.unwrap().contains("released"));
         let increment = ["increment", "app.hits", r#"{"page":"home"}"#, "count=90", "--consistency", "ALL"];
         trefoil(&endpoint, &increment).await.unwrap();

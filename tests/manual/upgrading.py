@@ -9,7 +9,6 @@ from runner.page import read_commands
 from runner.reader import Reader
 
 PREVIOUS_LEVEL = {"TREFOIL_FOUNDING_LEVEL": "6"}
-LEVEL_5_FEATURE = "trefoil rewind table demo.flights --backup {backup} --from-regions local --no-undo --plan"
 
 
 def leave_the_package_to_systemd(reader: Reader) -> None:
@@ -40,17 +39,6 @@ def scenario_rolling(reader: Reader) -> None:
 
     reader.follow("Finish")
     assert cluster.trefoil("scan", "demo.flights", "--consistency", "ALL") == rows
-
-
-def scenario_refused_feature(reader: Reader) -> None:
-    reader.dev(*SMALL_DEMO, **QUICK, TREFOIL_FOUNDING_LEVEL="4")
-    feature = LEVEL_5_FEATURE.format(backup=reader.json("trefoil backup create --wait")[-1]["backup"])
-
-    status, refusal = reader.attempt(feature)
-    assert status != 0 and "trefoil upgrade finish" in refusal, refusal
-
-    reader.run("trefoil upgrade finish")
-    reader.run(feature)
 
 
 def scenario_dead_node(reader: Reader) -> None:

@@ -1,4 +1,4 @@
-//! The soak `upgrade`: clusters in which a release and this build run side by side.
+//! The soak `upgrade`: the last release runs side by side with this build, and older ones are migrated after a stop.
 
 mod prune;
 mod traffic;
@@ -21,7 +21,7 @@ use crate::process::Settings;
 use crate::restore::{Model, text};
 use crate::restore_refusals::expect;
 use crate::soak;
-use crate::upgrade::{NEWEST, apply_when_possible, json_of, level_2_features_are_refused, level_2_features_work};
+use crate::upgrade::{NEWEST, RELEASED, apply_when_possible, json_of, logs, refuses_a_running_cluster};
 use crate::verify::become_equal;
 use crate::wait::{SOAK_PATIENCE, until};
 
@@ -76,17 +76,18 @@ struct Rolling {
 }
 
 impl Rolling {
-    async fn start(bucket: &Bucket, commit: &str) -> Rolling {
+    async fn start(bucket: &Bucket, commit: &str, level: u32) -> Rolling {
         let release = release(commit);
         // Node 4 does not vote, and pulls the metadata from the others.
         let mut cluster = Cluster::prepare_in(&["a", "b", "c", "a"], bucket.settings());
         cluster.ids().for_each(|id| cluster.node_mut(id).set_program(release.join("trefoild")));
+        cluster.node_mut(1).set_variable("TREFOIL_FOUNDING_LEVEL", &level.to_string());
         cluster.begin().await;
         cluster.door(1).apply("CREATE TABLE app.hits (k bigint PRIMARY KEY, n counter)").await.unwrap();
 
         let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
         let load = traffic::start(&client);
-        if commit != FIRST {
+        if level > 1 {
             load.spawn(|load| traffic::write_conditionally(load, client));
         }
 
@@ -154,6 +155,12 @@ impl Rolling {
         assert!(rows.lines().count() > 0, "app.{name} is empty");
     }
 
+    /// Stops the load, so that the ledgers are complete.
+    async fn stop_load(&self) {
+        tokio::join!(self.load.stop(), self.commands.stop());
+        assert_eq!(self.load.errors.lock().first(), None, "a request failed after its retries");
+    }
+
     async fn levels(&self) -> serde_json::Value {
         let status = json_of(&self.cluster, "upgrade status").await;
         let nodes = status["nodes"].as_array().unwrap().iter();
@@ -163,82 +170,13 @@ impl Rolling {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn upgrade_roll_back_upgrade_and_finish_under_load() {
-    let bucket = Bucket::serve().await;
-    let mut rolling = Rolling::start(&bucket, FIRST).await;
-    let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
-    expect(&rolling.cluster, "upgrade status", 1, &["all reachable nodes run the first release"]).await;
-    // Node 1 drives backups and restores: first as the only upgraded node, later as the only one that is not.
-    rolling.replace(1, new).await;
-    assert_eq!(rolling.levels().await, json!([1, [NEWEST, 1, 1, 1]]));
-    expect(&rolling.cluster, "upgrade finish --down 2", 1, &["node 2 supports only level 1", "node 4 supports"]).await;
-    level_2_features_are_refused(&rolling.cluster).await;
-    rolling.back_up_and_restore("mixed").await;
-    for id in [2, 3, 4] {
-        rolling.replace(id, new).await;
-    }
-    rolling.back_up_and_restore("upgraded").await;
-    rolling.replace(1, &old).await;
-    rolling.back_up_and_restore("mixed_again").await;
-    for id in [4, 3, 2] {
-        rolling.replace(id, &old).await;
-    }
-    rolling.restore("rolled_back").await;
-    for backup in rolling.released_cli("backup list --json").await.lines() {
-        let backup: serde_json::Value = serde_json::from_str(backup).unwrap();
-        rolling.released_cli(&format!("backup verify {}", backup["id"].as_str().unwrap())).await;
-    }
-    for id in [4, 3, 2, 1] {
-        rolling.replace(id, new).await;
-    }
-    assert_eq!(rolling.levels().await, json!([1, vec![NEWEST; 4]]));
-    level_2_features_are_refused(&rolling.cluster).await;
-    expect(&rolling.cluster, "upgrade finish", 0, &[&format!("now at level {NEWEST}")]).await;
-    level_2_features_work(&rolling.cluster).await;
-    assert!(rolling.released_cli("schema show").await.contains("app.history"));
-    rolling.back_up_and_restore("finished").await;
-
-    assert!(rolling.cluster.terminate(2).await.success());
-    refuses_its_directory(&mut rolling.cluster, 2, &old, "format version 6").await;
-    rolling.replace(3, new).await;
-    check_results(rolling).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn upgrade_from_the_latest_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(LATEST, 6).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn upgrade_from_the_fifth_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(FIFTH, 5).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn upgrade_from_the_fourth_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(FOURTH, 4).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn upgrade_from_the_third_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(THIRD, 3).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
-async fn upgrade_from_the_second_release_roll_back_and_finish_under_load() {
-    upgrade_roll_back_and_finish(SECOND, 2).await;
-}
-
-async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
     let bucket = Bucket::serve().await;
-    let mut rolling = Rolling::start(&bucket, commit).await;
-    let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
-    for (name, program, level_max) in [("upgraded", new, NEWEST), ("rolled_back", &old, level)] {
+    let mut rolling = Rolling::start(&bucket, LATEST, RELEASED).await;
+    let old = rolling.release.join("trefoild");
+    let new = Path::new(THIS_BUILD);
+
+    for (name, program, level_max) in [("upgraded", new, NEWEST), ("rolled_back", &old, RELEASED)] {
         // Node 1 drives backups and restores, as the only node of its build.
         rolling.replace(1, program).await;
         rolling.back_up_and_restore(&format!("partly_{name}")).await;
@@ -247,7 +185,7 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
         }
         rolling.restore(&format!("before_{name}")).await;
         rolling.back_up_and_restore(name).await;
-        assert_eq!(rolling.levels().await, json!([level, vec![level_max; 4]]));
+        assert_eq!(rolling.levels().await, json!([RELEASED, vec![level_max; 4]]));
     }
     for id in [3, 1, 4, 2] {
         rolling.replace(id, new).await;
@@ -260,14 +198,68 @@ async fn upgrade_roll_back_and_finish(commit: &str, level: u32) {
 
     assert!(rolling.cluster.terminate(2).await.success());
     refuses_its_directory(&mut rolling.cluster, 2, &old, &format!("cluster level {NEWEST}")).await;
+    rolling.stop_load().await;
     check_results(rolling).await;
 }
 
-/// Stops the load, and checks that all replicas have exactly the acknowledged writes.
-async fn check_results(Rolling { cluster, load, commands, .. }: Rolling) {
-    tokio::join!(load.stop(), commands.stop());
-    assert_eq!(load.errors.lock().first(), None, "a request failed after its retries");
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn each_older_cluster_is_refused_while_it_runs_and_migrated_after_a_stop() {
+    for (commit, level) in [(LATEST, 5), (FIFTH, 5), (FOURTH, 4), (THIRD, 3), (SECOND, 2), (FIRST, 1)] {
+        println!("release {commit} at level {level}");
+        refuse_and_migrate(commit, level).await;
+    }
+}
 
+async fn refuse_and_migrate(commit: &str, level: u32) {
+    let bucket = Bucket::serve().await;
+    let mut rolling = Rolling::start(&bucket, commit, level).await;
+    let old = rolling.release.join("trefoild");
+
+    // A rolling upgrade is refused, and the release continues on that directory.
+    assert!(rolling.cluster.terminate(1).await.success());
+    refuses_a_running_cluster(&mut rolling.cluster, 1, level).await;
+    rolling.cluster.node_mut(1).set_program(old.clone());
+    rolling.cluster.start_one(1).await;
+    rolling.cluster.whole().await;
+    rolling.back_up_and_restore("refused").await;
+
+    // Node 4 misses writes, and then the migration.
+    assert!(rolling.cluster.terminate(4).await.success());
+    rolling.advance(soak::count("requests", 1_000)).await;
+    rolling.stop_load().await;
+    rolling.cluster.kill_all();
+
+    let cluster = &mut rolling.cluster;
+    for id in 1..=3 {
+        cluster.node_mut(id).set_program(THIS_BUILD.into());
+        cluster.node_mut(id).start();
+    }
+    for id in 1..=3 {
+        cluster.node_mut(id).ready().await;
+    }
+
+    // The last release supports the level to which the cluster has been raised.
+    if commit != LATEST {
+        cluster.node_mut(4).start();
+        logs(cluster, 1, &format!("refusing a peer: node 4 runs a build that supports cluster level {level}")).await;
+        cluster.kill(4);
+
+        assert!(cluster.terminate(2).await.success());
+        refuses_its_directory(cluster, 2, &old, "corrupt").await;
+    }
+    cluster.node_mut(4).set_program(THIS_BUILD.into());
+    cluster.start_one(4).await;
+    cluster.whole().await;
+
+    assert_eq!(rolling.levels().await, json!([RELEASED, vec![NEWEST; 4]]));
+    expect(&rolling.cluster, "restore run --table app.kv --as migrated --yes", 0, &[]).await;
+    expect(&rolling.cluster, "upgrade finish", 0, &[&format!("now at level {NEWEST}")]).await;
+    check_results(rolling).await;
+}
+
+/// Checks that all replicas have exactly the acknowledged writes.
+async fn check_results(Rolling { cluster, load, .. }: Rolling) {
     let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
     let rows = client.select("app.kv").all().await.unwrap();
     let rows: Model = rows.iter().map(|row| (row.get("k").unwrap(), row.get("v").unwrap())).collect();
@@ -296,7 +288,8 @@ async fn refuses_its_directory(cluster: &mut Cluster, id: u32, old: &Path, reaso
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() {
-    let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
+    let old = release(LATEST).join("trefoild");
+    let mut cluster = Cluster::prepare(1, Settings::default());
     // The first member decides the level of a new cluster.
     [1, 3].into_iter().for_each(|id| cluster.node_mut(id).set_program(old.clone()));
     cluster.begin().await;
@@ -307,10 +300,11 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
 
     // As if `finish` had been interrupted after it pinned node 2.
     let mut peer = PeerClient::connect(format!("http://{}", cluster.node(2).place.peer)).await.unwrap();
-    let (kind, body) = (CallKind::PinLevel.into(), PinLevelCall { level: 2 }.encode_to_vec().into());
-    peer.call(CallRequest { kind, body, node_id: 1, ..CallRequest::default() }).await.unwrap();
+    let kind = CallKind::PinLevel.into();
+    let body = PinLevelCall { level: NEWEST }.encode_to_vec().into();
+    peer.call(CallRequest { kind, body, node_id: 1, level_max: NEWEST, ..CallRequest::default() }).await.unwrap();
     cluster.kill(2);
-    refuses_its_directory(&mut cluster, 2, &old, "version 2").await;
+    refuses_its_directory(&mut cluster, 2, &old, &format!("cluster level {NEWEST}")).await;
     expect(&cluster, "upgrade status", 0, &["still to upgrade: node 3", "node 2 cannot be rolled back"]).await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS second").await;
 
@@ -320,7 +314,7 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
     let raised = format!("now at level {NEWEST}");
     expect(&cluster, "upgrade finish --down 3", 0, &[&raised, "refused until upgraded: node 3"]).await;
     cluster.node_mut(3).start();
-    logs(&cluster, 1, "refusing a peer: node 3 runs a build that supports cluster level 1").await;
+    logs(&cluster, 1, &format!("refusing a peer: node 3 runs a build that supports cluster level {RELEASED}")).await;
     cluster.sees_alive(1, &[1, 2].into()).await;
     cluster.kill(3);
     cluster.node_mut(3).set_program(THIS_BUILD.into());
@@ -332,7 +326,8 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upgraded() {
-    let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
+    let old = release(LATEST).join("trefoild");
+    let mut cluster = Cluster::prepare(1, Settings::default());
     cluster.node_mut(3).set_program(old);
     cluster.ids().for_each(|id| cluster.node_mut(id).start());
     logs(&cluster, 3, &format!("but the cluster is at level {NEWEST}; upgrade that node")).await;
@@ -341,6 +336,17 @@ async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upg
     cluster.begin().await;
 }
 
-async fn logs(cluster: &Cluster, id: u32, line: &str) {
-    until(line, async || if cluster.node(id).log().contains(line) { Ok(()) } else { Err("not logged") }).await;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn this_build_does_not_take_part_in_a_cluster_that_an_older_release_founds() {
+    let old = release(FIFTH).join("trefoild");
+    let mut cluster = Cluster::prepare(1, Settings::default());
+    [1, 3].into_iter().for_each(|id| cluster.node_mut(id).set_program(old.clone()));
+    cluster.ids().for_each(|id| cluster.node_mut(id).start());
+
+    assert!(!cluster.node_mut(2).ended().await.success());
+    logs(&cluster, 2, "runs an older build at cluster level 5").await;
+
+    cluster.node_mut(2).set_program(old);
+    cluster.begin().await;
 }
