@@ -125,16 +125,15 @@ pub struct OptionChanges {
     pub comment: Option<String>,
     /// See [`TableOptions::compaction`].
     pub compaction: Option<CompactionOptions>,
-    /// See [`TableOptions::lateness_s`]. Needs cluster level 3.
+    /// See [`TableOptions::lateness_s`].
     pub lateness_s: Option<u32>,
-    /// See [`TableOptions::timestamps`]. Needs cluster level 3.
+    /// See [`TableOptions::timestamps`].
     pub timestamps: Option<Timestamps>,
-    /// See [`TableOptions::purge_by`]. Needs cluster level 3.
+    /// See [`TableOptions::purge_by`].
     pub purge_by: Option<PurgeBy>,
-    /// When the same statement drops its columns, in microseconds since 1970. The node sets it. Needs cluster level 3.
+    /// When the same statement drops its columns, in microseconds since 1970. The node sets it.
     pub dropped_at_us: Option<i64>,
-    /// See [`TableOptions::changes_kept_s`]. Needs cluster level 4. Only for statements: a metadata entry has it among
-    /// the inert options.
+    /// See [`TableOptions::changes_kept_s`]. Only for statements: a metadata entry has it among the inert options.
     pub changes_kept_s: Option<u32>,
 }
 

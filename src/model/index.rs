@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::{ColumnId, ColumnKind, Table, Type};
 
-/// A SASI index is a storage-attached index whose option of this name is [`SASI_CLASS`]. Level 3.
+/// A SASI index is a storage-attached index whose option of this name is [`SASI_CLASS`].
 pub const CLASS_OPTION: &str = "class_name";
 pub const SASI_CLASS: &str = "org.apache.cassandra.index.sasi.SASIIndex";
 
-/// An index of a table. Needs cluster level 2.
+/// An index of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Index {
     /// Its name, unique in the keyspace.
@@ -24,9 +24,9 @@ pub struct Index {
 }
 
 impl Index {
-    /// The option that keeps the class after `USING` as it was written, because tools compare it. Level 5.
+    /// The option that keeps the class after `USING` as it was written, because tools compare it.
     pub const SPELLING: &str = "using";
-    /// The option that says how vectors are searched. Level 4. An index without it scans.
+    /// The option that says how vectors are searched. An index without it scans.
     pub const SEARCH: &str = "search";
     /// Its value for a search over codes, which new indexes get by default.
     pub const EXACT: &str = "exact";

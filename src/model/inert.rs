@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::storage_options::{CHANGES_KEPT, COMPRESSION, SPACE_GOAL, is_space_goal, retention_s};
 
-/// The inert options of a keyspace or table, by name. Storing any needs cluster level 2.
+/// The inert options of a keyspace or table, by name.
 pub type InertOptions = BTreeMap<String, InertValue>;
 
 /// The value of an inert option. As in CQL, `1` and `'1'` are the same value.
@@ -23,10 +23,10 @@ pub enum InertValue {
 pub const COMPACTION: &str = "compaction";
 
 /// The key of [`COMPACTION`] that holds the class by which the CQL port shows a table. With it, the keys that the class
-/// maps are stored too. Level 3.
+/// maps are stored too.
 pub const CLASS: &str = "class";
 
-/// The keyspace option that holds the replication strategy by which the CQL port shows a keyspace. Level 3.
+/// The keyspace option that holds the replication strategy by which the CQL port shows a keyspace.
 pub const STRATEGY: &str = "shown_strategy";
 
 /// The only value of [`STRATEGY`] that changes what is shown.

@@ -9,7 +9,7 @@ pub enum PurgeBy {
     #[default]
     Timestamp,
     /// The time at which they were written, as in Cassandra, whatever their timestamps mean. A write that arrives more
-    /// than the table's lateness after a deletion may undo it. Needs cluster level 3.
+    /// than the table's lateness after a deletion may undo it.
     DeletionTime,
 }
 

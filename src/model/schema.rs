@@ -203,8 +203,7 @@ pub enum Timestamps {
     /// Timestamps from the table's lateness before the current time to three days after it.
     #[default]
     Bounded,
-    /// All timestamps. A write further back than the lateness suspends tombstone purging for a while. Needs cluster
-    /// level 2.
+    /// All timestamps. A write further back than the lateness suspends tombstone purging for a while.
     Any,
 }
 

@@ -6,13 +6,13 @@ use std::ops::RangeInclusive;
 
 use super::{InertValue, TableOptions};
 
-/// Has an effect from cluster level 4.
+/// The option that selects the compression.
 pub const COMPRESSION: &str = "compression";
 
-/// Can be set from cluster level 4.
+/// The option that sets the space goal.
 pub const SPACE_GOAL: &str = "space_goal";
 
-/// Can be set from cluster level 4.
+/// The option that sets how long the change stream keeps a change.
 pub const CHANGES_KEPT: &str = "changes_kept_s";
 
 /// The values of [`CHANGES_KEPT`] other than 0. Applying metadata entries depends on them.
@@ -27,7 +27,7 @@ pub enum Compression {
     Off,
     #[default]
     Lz4,
-    /// Needs cluster level 4. Blocks on which it gains little get lz4.
+    /// Blocks on which it gains little get lz4.
     Zstd,
 }
 

@@ -6,7 +6,7 @@ use super::inert::InertOptions;
 use super::schema::{Column, ColumnKind, Order, Table, TableId, TableOptions};
 use super::token::fingerprint;
 
-/// A materialized view of a table. Needs cluster level 3.
+/// A materialized view of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
     /// Its name, which no table or other view of the keyspace has.

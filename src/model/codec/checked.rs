@@ -64,7 +64,7 @@ impl CheckedRecord {
         CheckedRecord::trusted(record::around(name, keyspace, stamp, &tags, mutation))
     }
 
-    /// As [`CheckedRecord::around`], for a part of a logged batch. Needs cluster level 3.
+    /// As [`CheckedRecord::around`], for a part of a logged batch.
     pub fn batch_part(
         name: MutationName,
         keyspace: KeyspaceId,
@@ -74,7 +74,7 @@ impl CheckedRecord {
         CheckedRecord::trusted(record::around(name, keyspace, stamp, BATCH_PART_TAGS, mutation))
     }
 
-    /// As [`CheckedRecord::around`], for a write of a revert. Needs cluster level 5.
+    /// As [`CheckedRecord::around`], for a write of a revert.
     pub fn of_revert(
         name: MutationName,
         keyspace: KeyspaceId,

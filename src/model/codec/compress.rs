@@ -3,8 +3,8 @@
 //! ```text
 //! block   kind u8 | uncompressed length varint | data
 //! data    0: the bytes   1: their lz4 block   2: their zstd frame
-//!         3: slices varint | the zstd frame of their transposed form        2 and 3 need cluster level 4
-//!         4: their zstd frame, made with the dictionary of the SSTable      4 needs cluster level 6
+//!         3: slices varint | the zstd frame of their transposed form
+//!         4: their zstd frame, made with the dictionary of the SSTable
 //! ```
 //!
 //! A block does not store its compressed length: the caller knows it, and verifies the checksum first. The encoding is

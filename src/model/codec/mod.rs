@@ -10,7 +10,7 @@
 //! | persisted kind | magic | format version | written by |
 //! |---|---|---|---|
 //! | log segment | `TRFLLOG1` | 1 | `trefoil_storage::commitlog` |
-//! | SSTable | `TRFLSST1` | 3; 4 from cluster level 3; 5 with zstd, 6 from cluster level 6; reads 1 to 6 | `trefoil_storage::sstable` |
+//! | SSTable | `TRFLSST1` | 4; 6 with zstd; reads 1 to 6 | `trefoil_storage::sstable` |
 //! | manifest | `TRFLMAN1` | 1 | `trefoil_storage::store` |
 //! | manifest of a snapshot | `TRFLSNP1` | 1 | `trefoil_storage::snapshot` |
 //! | identity of a data directory | `TRFLIDT1` | 1 | `trefoil_storage::store` |

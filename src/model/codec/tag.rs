@@ -1,11 +1,10 @@
-//! The record tags of conditional writes (cluster level 2), logged batches (level 3), reverts (level 5) and raised
-//! writes (level 7).
+//! The record tags of conditional writes, logged batches, reverts and raised writes (cluster level 7).
 //!
 //! ```text
 //! tag 2  commit     empty
 //! tag 3  proposal   the user's table, 16 bytes | the ballot's timestamp i64
 //! tag 4  batch part empty
-//! tag 5  revert     since i64 | until i64 | flags u8 (01 only deletions, 02 undo) | column ID varint ... (level 6)
+//! tag 5  revert     since i64 | until i64 | flags u8 (01 only deletions, 02 undo) | column ID varint ...
 //! tag 6  raised     empty
 //! ```
 
@@ -93,7 +92,7 @@ impl Reversal {
     }
 }
 
-/// Whole mutations, or only their cells in some columns. The latter needs cluster level 6.
+/// Whole mutations, or only their cells in some columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevertedColumns([u32; RevertedColumns::MAX]);
 
