@@ -2,9 +2,8 @@
 //!
 //! Depend on it with `default-features = false`: the default features only build the `trefoil`
 //! command line. The client needs a Tokio runtime. `docs/rust.md` is its guide, and `client/examples` has complete
-//! programs. All of this crate is for applications. Beyond it they need only
-//! the messages of `trefoil_proto::v1` that administrative methods take and return, and the schema types of
-//! `trefoil-model`.
+//! programs. Beyond this crate, applications need only the messages of `trefoil_proto::v1` that administrative methods
+//! take and return, and the schema types of `trefoil-model`.
 //!
 //! A [`Client`] tracks the cluster's topology and sends each request directly to a replica of its key, preferably in
 //! the client's own zone, over one persistent stream per node. It retries failed requests on other nodes when that is
