@@ -28,8 +28,6 @@ mod faults;
 mod history;
 mod keys;
 mod ledger;
-#[path = "../levels/mod.rs"]
-mod levels;
 mod operator;
 mod proofs;
 mod reach;

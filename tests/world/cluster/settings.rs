@@ -55,7 +55,7 @@ impl Settings {
             },
             upload: ["one-zone", "one-zone", "all"].choose(&mut swarm.random("upload")).unwrap(),
             tiny_store_kib: swarm.is_on(Switch::TinyStore).then(|| choose("tiny_store_kib", &[128, 256])),
-            founding_level: if swarm.is_on(Switch::LevelRise) { crate::levels::RELEASED } else { Level::NEWEST },
+            founding_level: if swarm.is_on(Switch::LevelRise) { Level::RELEASED } else { Level::NEWEST },
             wan_delay: Duration::from_millis(choose("wan_delay", &[2, 15, 40])),
             clock_skew_max: Duration::from_millis(if swarm.is_on(Switch::ClockSkew) { 50 } else { 0 }),
         }
