@@ -1,7 +1,7 @@
-//! Tunes mimalloc, the allocator of `trefoild`, to keep freed memory for a second before returning it to the kernel.
+//! The allocator of `trefoild`: mimalloc, with limits on the freed memory that it keeps.
 //!
-//! The default is 10 ms. A node keeps freeing large buffers that it soon needs again (grown tables, flushed memtables,
-//! file buffers), and the kernel zeroes fresh memory page by page. That cost writes about 6 % more CPU.
+//! A node keeps freeing buffers that it soon needs again (grown tables, flushed memtables, file buffers), and the
+//! kernel zeroes fresh memory page by page. mimalloc therefore keeps freed memory for some seconds, however much it is.
 //!
 //! Large blocks are kept in one bounded pool instead (`large`), and small ones are released when memory runs short.
 #![allow(unsafe_code, reason = "mimalloc has no safe API for its options or for plain allocation")]
@@ -10,20 +10,17 @@ mod large;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long, c_ulonglong, c_void};
+use std::ffi::{c_long, c_ulonglong, c_void};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use mimalloc::MiMalloc;
+use mimalloc::{MiMalloc, sys};
 
 use large::POOL;
 
-/// The index of `mi_option_purge_delay` among the options of mimalloc 2.
-const PURGE_DELAY: c_int = 15;
-
-const PURGE_DELAY_MS: c_long = 1_000;
-
-/// Every block of mimalloc is aligned to at least this many bytes.
-const BLOCK_ALIGNMENT_BYTES: usize = size_of::<usize>();
+/// The value of mimalloc's option `allow_thp` with which it releases parts of a huge page too. By default it releases
+/// only whole free ranges of 2 MiB, even in a process without huge pages, so a few live blocks would keep all memory
+/// resident.
+const SPLITS_HUGE_PAGES: c_long = 1;
 
 /// The number of calls of [`collect`].
 static COLLECTIONS: AtomicU32 = AtomicU32::new(0);
@@ -33,39 +30,21 @@ thread_local! {
     static COLLECTED: Cell<u32> = const { Cell::new(0) };
 }
 
-unsafe extern "C" {
-    fn mi_malloc(size: usize) -> *mut c_void;
-    fn mi_zalloc(size: usize) -> *mut c_void;
-    fn mi_free(block: *mut c_void);
-    fn mi_collect(force: bool);
-    fn mi_register_deferred_free(callback: extern "C" fn(bool, c_ulonglong, *mut c_void), argument: *mut c_void);
-    fn mi_option_set_default(option: c_int, value: c_long);
-    #[cfg(test)]
-    fn mi_option_get(option: c_int) -> c_long;
-}
-
 #[inline]
 fn is_large(layout: Layout) -> bool {
     layout.size() >= large::BYTES_MIN && layout.align() <= large::ALIGNMENT_BYTES
 }
 
-/// mimalloc, with a pool for large blocks, and without its slower path for aligned blocks where any block will do.
+/// mimalloc, with a pool for large blocks.
 pub struct Allocator;
 
-// SAFETY: a block's layout tells whether it belongs to the pool, and a resize keeps that true. All other blocks come
-// from mimalloc, which resizes and frees them alike, whichever function allocated them.
+// SAFETY: a block's layout tells whether it belongs to the pool, and a resize keeps that true. All other blocks
+// belong to `MiMalloc`.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if is_large(layout) {
-            POOL.allocate(layout.size())
-        } else if layout.align() <= BLOCK_ALIGNMENT_BYTES {
-            // SAFETY: it takes any size, and returns null or a block that is aligned well enough.
-            unsafe { mi_malloc(layout.size()).cast() }
-        } else {
-            // SAFETY: the caller has the same obligations.
-            unsafe { MiMalloc.alloc(layout) }
-        }
+        // SAFETY: the caller has the same obligations.
+        if is_large(layout) { POOL.allocate(layout.size()) } else { unsafe { MiMalloc.alloc(layout) } }
     }
 
     #[inline]
@@ -101,14 +80,12 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Makes mimalloc keep freed memory, unless the environment overrides the delay (`MIMALLOC_PURGE_DELAY`, in
-/// milliseconds). It must be called first, while the process has one thread.
-pub fn keep_freed_memory() {
-    // SAFETY: the function stores a number in mimalloc's option table, at an index that mimalloc checks. It is unsafe
-    // only if another thread reads or writes an option at the same time, and `main` calls this first.
-    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
+/// Prepares mimalloc for `collect`. It must be called first, while the process has one thread.
+pub fn configure() {
+    // SAFETY: it stores a number in mimalloc's table of options, unless the environment has set that option.
+    unsafe { sys::mi_option_set_default(sys::mi_option_allow_thp, SPLITS_HUGE_PAGES) }
     // SAFETY: it stores the two pointers, and the callback ignores the second.
-    unsafe { mi_register_deferred_free(follow_collection, std::ptr::null_mut()) }
+    unsafe { sys::mi_register_deferred_free(Some(follow_collection), std::ptr::null_mut()) }
 }
 
 /// The size of the freed large blocks that are kept for reuse.
@@ -125,8 +102,7 @@ pub(crate) fn keep_at_most(bytes: usize) {
 /// allocated a little more.
 pub(crate) fn collect() {
     COLLECTED.set(COLLECTIONS.fetch_add(1, Ordering::Relaxed).wrapping_add(1));
-    // SAFETY: any thread may call it at any time.
-    unsafe { mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 /// mimalloc calls this on each thread that allocates, at a point where it also collects by itself. `is_forced` means
@@ -134,8 +110,8 @@ pub(crate) fn collect() {
 extern "C" fn follow_collection(is_forced: bool, _heartbeat: c_ulonglong, _argument: *mut c_void) {
     let collections = COLLECTIONS.load(Ordering::Relaxed);
     if !is_forced && COLLECTED.replace(collections) != collections {
-        // SAFETY: the callback may free memory, and mimalloc does not call it again meanwhile.
-        unsafe { mi_collect(true) }
+        // mimalloc does not call this function again meanwhile.
+        mimalloc::collect(true);
     }
 }
 
@@ -166,13 +142,10 @@ mod tests {
         }
     }
 
-    /// Another version might number its options otherwise: this one begins with ten milliseconds, and no other does.
     #[test]
-    fn the_option_is_the_one_that_is_meant() {
-        // SAFETY: as above; the tests of this crate have another allocator, so that nobody else looks at it.
-        let get = |option| unsafe { mi_option_get(option) };
-        assert_eq!((get(PURGE_DELAY - 1), get(PURGE_DELAY), get(PURGE_DELAY + 1)), (1, 10, 0));
-        keep_freed_memory();
-        assert_eq!(get(PURGE_DELAY), PURGE_DELAY_MS);
+    fn mimalloc_keeps_freed_memory_for_a_while_and_can_release_all_of_it() {
+        configure();
+        assert_eq!(mimalloc::option_get(sys::mi_option_purge_delay), 1_000);
+        assert_eq!(mimalloc::option_get(sys::mi_option_allow_thp), SPLITS_HUGE_PAGES);
     }
 }

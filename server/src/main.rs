@@ -80,7 +80,7 @@ enum DevCommand {
 }
 
 fn main() -> ExitCode {
-    allocator::keep_freed_memory();
+    allocator::configure();
     COMMIT.get_or_init(commit);
 
     let matches = Arguments::command().get_matches();

@@ -1,7 +1,7 @@
 //! Keeps freed large blocks in one bounded pool for all threads, and returns the others to the kernel at once.
 //!
-//! mimalloc gives a freed block back only to the thread that allocated it, which notices that after a hundred further
-//! allocations. With rows of a megabyte, each of some dozen threads thus kept the most that it had ever used.
+//! mimalloc bounds freed memory only by time, and does not report how much it holds. With rows of a megabyte, a few
+//! seconds of it exceed the node's budget, and the node could not tell it from memory that is in use.
 //!
 //! mimalloc still provides the addresses. **Invariant:** a large block that it gets back has no resident pages, except
 //! at its two ends.
@@ -10,7 +10,9 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{mi_free, mi_malloc, mi_zalloc, page_bytes};
+use mimalloc::sys::{mi_free, mi_malloc, mi_zalloc};
+
+use super::page_bytes;
 
 /// The blocks of SSTables and the buffers of links are smaller than this, unless they hold a large row.
 pub(super) const BYTES_MIN: usize = 24 << 10;
