@@ -19,6 +19,9 @@ pub const IS_AVAILABLE: bool = cfg!(all(target_os = "linux", target_arch = "x86_
 
 const SEED_VARIABLE: &str = "SIMULATOR_SEED";
 
+/// Hides the instruction RDRAND from AWS-LC, which would mix its output into keys and signatures, whose sizes vary.
+const WITHOUT_RDRAND: &str = "~0x4000000000000000";
+
 const SOURCES: [(&str, &str); 7] = [
     ("simulator.h", include_str!("simulator.h")),
     ("clocks.c", include_str!("clocks.c")),
@@ -52,6 +55,7 @@ impl Simulator {
     /// Makes `command` the root of a simulation. When it exits, it prints `schedule: STEPS HASH` to standard error.
     pub fn prepare(&self, command: &mut Command, seed: u64) {
         command.env("LD_PRELOAD", &self.library).env(SEED_VARIABLE, seed.to_string());
+        command.env("OPENSSL_ia32cap", WITHOUT_RDRAND);
     }
 }
 
