@@ -15,7 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn latest_state(log: &dyn MetadataLog, timeout: Duration) -> Result<Arc<ClusterState>, ProposeError> {
     let began = Instant::now();
 
-    // The log has this entry already, so it changes nothing, and leaders of every release accept it.
+    // The log has this entry already, so it changes nothing, and every level admits it.
     let findings = loop {
         match log.propose(Entry::NodeStarted(log.me()), timeout.saturating_sub(began.elapsed())).await {
             Ok(proposed) if log.state().epoch() >= proposed.epoch => return Ok(log.state()),

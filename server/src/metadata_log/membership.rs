@@ -51,7 +51,8 @@ pub(super) async fn keep_voters(log: Arc<RaftLog>, raft: Raft) {
 
 async fn decide(log: &RaftLog, raft: &Raft) -> Option<VoterStep> {
     let state = log.state();
-    if state.level() < Level::TWO {
+    // An older cluster keeps its voters until its start has raised the level.
+    if state.level() < Level::RELEASED {
         return None;
     }
 

@@ -49,7 +49,6 @@ mod role;
 #[cfg(test)]
 mod tests;
 mod types;
-mod voters;
 mod wire;
 
 pub(crate) use files::Files;
@@ -57,7 +56,6 @@ pub(crate) use latest::latest_state;
 pub(crate) use levels::{later_level, pin_all};
 pub use raft_log::RaftLog;
 pub(crate) use retired::RetiredTypes;
-pub use voters::voters;
 
 /// The maximum size of an entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -75,9 +73,7 @@ pub trait MetadataLog: Send + Sync {
     fn leader(&self) -> Option<NodeId>;
 
     /// Like [`MetadataLog::leader`], but a node that is not a voter, and so does not know the leader, asks the voters.
-    fn locate_leader(&self) -> BoxFuture<'_, Option<NodeId>> {
-        Box::pin(std::future::ready(self.leader()))
-    }
+    fn locate_leader(&self) -> BoxFuture<'_, Option<NodeId>>;
 
     /// Whether this node believes that it leads the log. For a moment, two nodes may.
     fn is_leader(&self) -> bool {
@@ -89,9 +85,7 @@ pub trait MetadataLog: Send + Sync {
 
     /// The level that a build must support to open this node's directory: the cluster's, or a higher one while an
     /// upgrade is being finished.
-    fn pinned_level(&self) -> Level {
-        self.state().level()
-    }
+    fn pinned_level(&self) -> Level;
 
     /// Subscribes to the epoch of the state.
     fn watch(&self) -> watch::Receiver<Epoch>;
@@ -105,7 +99,7 @@ pub trait MetadataLog: Send + Sync {
 
     /// Reports the result of the handshake at the start: whether a peer knows that the data directory is an older copy,
     /// and whether the operator accepts that voters which do not answer are gone. A voter takes no part before this call.
-    fn directory_checked(&self, _is_older: bool, _quorum_suffices: bool) {}
+    fn directory_checked(&self, is_older: bool, quorum_suffices: bool);
 
     /// Answers a call from another node.
     fn handle(&self, kind: CallKind, body: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>>;

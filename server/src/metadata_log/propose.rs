@@ -30,8 +30,7 @@ const LEAD_CHECK: Duration = Duration::from_secs(2);
 /// The least time that a call leaves for the answer, unless the call is very short.
 const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 
-/// A flag in the wait field of a request, which tells the receiver to forward the entry to the leader. Earlier releases
-/// read it as the longest wait, and only name the leader.
+/// A flag in the wait field of a request, which tells the receiver to forward the entry to the leader.
 const RELAY: u64 = 1 << 32;
 
 /// How this node reaches the leader.
@@ -143,7 +142,7 @@ pub(super) fn read_question(bytes: Bytes) -> Result<(Duration, Bytes, bool)> {
 
 impl RaftLog {
     pub(super) async fn propose_anywhere(&self, entry: &Entry, deadline: Duration) -> Result<Proposed, ProposeError> {
-        // The leader checks this too, unless it runs the first release.
+        // The leader checks this too, but a refusal here needs no quorum.
         self.held().state().admit(entry)?;
         let bytes = Bytes::from(entry.encode());
         if bytes.len() > ENTRY_BYTES_MAX {

@@ -25,8 +25,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// pause each would cause a fetch and a log message.
 pub(super) const REJECTION_PAUSE: Duration = Duration::from_secs(1);
 
-/// The prefix of a request for the types of former columns. The digest of the types that the sender has follows it. A
-/// build that keeps no such types refuses the request as a malformed [`question`].
+/// The prefix of a request for the types of former columns. The digest of the types that the sender has follows it. No
+/// [`question`] for newer metadata begins like this and is so long.
 const RETIRED_QUESTION: &[u8] = b"\0\0retired";
 
 /// Answers a request for newer metadata or for the types of former columns.

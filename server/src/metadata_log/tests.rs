@@ -34,6 +34,7 @@ mod restored;
 mod retired_types;
 mod sizes;
 mod trouble;
+mod voters;
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -215,15 +216,6 @@ fn seed(zones: &[(&str, &str)]) -> ClusterState {
     let vnode_bits = VnodeBits::new(2).unwrap();
     let seed = Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members: members.collect() };
     birth_at(&seed, Level::ONE).unwrap()
-}
-
-#[test]
-fn voters_are_one_per_zone_and_at_most_five() {
-    let of = |zones: &[(&str, &str)]| voters(seed(zones).ring()).into_iter().map(|id| id.0).collect::<Vec<_>>();
-    assert_eq!(of(&[("eu", "a"), ("eu", "a"), ("eu", "b"), ("eu", "c"), ("eu", "b")]), [1, 3, 4]);
-    assert_eq!(of(&[("eu", "a")]), [1]);
-    let nine = [("us", "a"), ("us", "b"), ("us", "c"), ("eu", "a"), ("eu", "b"), ("eu", "c"), ("ap", "a"), ("ap", "b")];
-    assert_eq!(of(&nine), [1, 2, 4, 5, 7], "regions take turns");
 }
 
 fn directory() -> (MemoryVfs, Files) {
