@@ -13,6 +13,7 @@ use crate::door::statement;
 use crate::loss::copy;
 use crate::process::Settings;
 use crate::restore_refusals::expect;
+use crate::upgrade::RELEASED;
 use crate::voters::{all_have, apply, create, raises};
 use crate::wait::until;
 
@@ -22,15 +23,11 @@ const ORIGIN: &str = "metadata/origin";
 const STATE_SALT: u64 = u64::from_le_bytes(*b"metastat");
 const VOTE_SALT: u64 = u64::from_le_bytes(*b"metavote");
 
-/// A cluster at the last level whose nodes used to continue their counter shards.
+/// A cluster at the level of the last release.
 async fn start() -> Cluster {
-    start_at("5").await
-}
-
-async fn start_at(level: &str) -> Cluster {
     let mut cluster = Cluster::prepare(1, Settings::default());
     for id in cluster.ids() {
-        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", level);
+        cluster.node_mut(id).set_variable("TREFOIL_FOUNDING_LEVEL", &RELEASED.to_string());
     }
     cluster.begin().await;
 
@@ -209,7 +206,7 @@ async fn metadata_from_before_a_hidden_rollback_removes_no_table_and_raises_an_a
 /// Node 3 returns with a later epoch and all tables, but without an option that the other two have set meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_from_before_a_hidden_rollback_resets_no_option_and_the_alarm_names_the_table() {
-    let mut cluster = start_at("6").await;
+    let mut cluster = start().await;
     let snapshot = restart_with_snapshot(&mut cluster).await;
     create(&cluster, 1, &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"]).await;
     roll_back(&mut cluster, snapshot).await;

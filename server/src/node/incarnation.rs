@@ -180,7 +180,7 @@ mod tests {
             if_not_exists: false,
         };
         let epoch = Epoch { generation: 0, index: 2 };
-        let (state, verdict) = apply(&birth_at(&seed, Level::ONE).unwrap(), epoch, &Entry::from(keyspace));
+        let (state, verdict) = apply(&birth_at(&seed, Level::RELEASED).unwrap(), epoch, &Entry::from(keyspace));
         verdict.unwrap();
         state
     }
