@@ -28,6 +28,7 @@ mod peer_port;
 mod readiness;
 mod revocations;
 mod sstables;
+mod start_error;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -66,7 +67,7 @@ use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
 use crate::net::accept::Acceptor;
-use crate::net::transport::{Transport, TransportError, TransportSettings};
+use crate::net::transport::{Transport, TransportSettings};
 use crate::net::{connections, listen};
 use crate::peers::Peers;
 use crate::priority::Behind;
@@ -82,6 +83,7 @@ use peer_port::{PeerPort, serve_peers};
 use tasks::run_lane;
 
 pub use address_book::AddressBook;
+pub use start_error::StartError;
 
 /// How long a clean stop waits for the work in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -193,39 +195,6 @@ impl NodeSettings {
     fn client_setting(&self) -> &'static str {
         if self.client_address == self.birth.client_address { "node.client_address" } else { "node.client_listen" }
     }
-}
-
-/// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A port could not be opened.
-    #[error("cannot listen on {setting} = {address}: {source}")]
-    Listen {
-        /// The setting that names it.
-        setting: &'static str,
-        /// The address.
-        address: String,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The node could not establish its identity.
-    #[error(transparent)]
-    Birth(#[from] BootstrapError),
-    /// The data directory could not be opened.
-    #[error(transparent)]
-    Core(#[from] trefoil_model::Error),
-    /// The backup bucket cannot be used.
-    #[error("cannot use the backup bucket: {0}; check the [backup] settings")]
-    Backup(#[from] trefoil_s3::Error),
-    /// The audit log could not be opened.
-    #[error("cannot open the audit log: {0}; check auth.audit_dir")]
-    Audit(io::Error),
-    /// A thread could not be started.
-    #[error("cannot start a thread: {0}")]
-    Thread(io::Error),
-    /// TLS is required but missing, or its files cannot be used.
-    #[error(transparent)]
-    Transport(#[from] TransportError),
 }
 
 /// A running node.
