@@ -70,7 +70,7 @@ pub use read::Allowance;
 pub use read::search::{ElementRange, Filter, Narrowing, SearchJob, ViewSource};
 pub use replica::admission;
 pub use roles::{Reads, Replicator, Searches, SerialOps, Writes};
-pub(crate) use serial::unsettled_write;
+pub use serial::unsettled_write;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};
 pub use write::client_clock::OBSERVED_AHEAD_US;

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::{Event, Topic};
-pub(crate) use crate::metadata::Removed;
+pub use crate::metadata::Removed;
 use trefoil_model::Stamp;
 
 use crate::metadata::{ClusterState, Epoch, Fact, HistoryRecord};

@@ -108,7 +108,7 @@ pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, Re
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use roles::{Permission, Permit, Rights, RoleLife};
 pub use schema::dropped_columns::DroppedColumn;
-pub(crate) use schema::internal::VALUE_COLUMN;
+pub use schema::internal::VALUE_COLUMN;
 pub use topology::sizing::{DeclaredSize, SizeChange, Sizing};
 pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};

@@ -19,7 +19,7 @@ pub(super) fn selected(reversal: Reversal, records: &[&CheckedRecord], columns: 
     let mut within = Writes::default();
     let mut selected = Vec::with_capacity(records.len());
     for record in records {
-        let is_selected = super::selects(reversal, record)? && !before.has(record, columns)?;
+        let is_selected = super::selects(&reversal, record)? && !before.has(record, columns)?;
         if is_selected {
             within.add(record)?;
         }

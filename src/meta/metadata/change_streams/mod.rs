@@ -191,7 +191,7 @@ impl ChangeStream {
     }
 
     /// The vnodes of the stream of `table` whose counter is yet to rise by [`REREAD`].
-    pub(crate) fn vnodes_in_doubt(&self, state: &ClusterState, table: TableId) -> BTreeSet<Vnode> {
+    pub fn vnodes_in_doubt(&self, state: &ClusterState, table: TableId) -> BTreeSet<Vnode> {
         if state.suspensions().suspended(table).is_some() {
             return state.ring.vnodes().collect();
         }

@@ -209,7 +209,7 @@ impl ClusterState {
     }
 
     /// The amount that a read adds to its request version: the table's dropped columns count like suspensions.
-    pub(crate) fn read_version_offset(&self, table: TableId) -> u64 {
+    pub fn read_version_offset(&self, table: TableId) -> u64 {
         let Some(known) = self.schema.tables.get(&table) else { return 0 };
         u64::from(known.next_column).saturating_sub(known.table.columns.len() as u64 + 1) << PLACEMENT_BITS
     }
