@@ -64,7 +64,7 @@ impl Cluster {
 
     /// The name of a keyspace for a log line, or its ID if it was dropped.
     pub(crate) fn keyspace_name(&self, id: KeyspaceId) -> String {
-        self.state().keyspace(id).map_or_else(|| format!("#{}", id.0), |keyspace| keyspace.name.clone())
+        self.state().schema().keyspace(id).map_or_else(|| format!("#{}", id.0), |keyspace| keyspace.name.clone())
     }
 
     /// Whether this node has the lowest ID of the live data nodes. That node runs the jobs that one node does for all.

@@ -473,6 +473,7 @@ fn restore_tasks(
 /// The tables of a cluster state, in the form that the store needs.
 pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
     state
+        .schema()
         .stored_tables()
         .map(|table| TableSpec {
             id: table.id,
@@ -484,9 +485,13 @@ pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
             clustering: table.clustering_types(),
             columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
             content: if state.loads().may_write(table.id) { Content::Whole } else { Content::Loading },
-            live: state.live_columns(table.id),
+            live: state.schema().live_columns(table.id),
             label: TableLabel {
-                keyspace: state.keyspace(table.keyspace).map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
+                keyspace: state
+                    .schema()
+                    .keyspace(table.keyspace)
+                    .map(|keyspace| keyspace.name.clone())
+                    .unwrap_or_default(),
                 table: table.name.clone(),
                 version: table.version,
                 definition: state.definition_of(table),
@@ -535,7 +540,7 @@ async fn open_store(
                 store.use_tiny_blocks();
             }
             store.table_lifecycle().record_loading_tables()?;
-            store.indexer().set_indexes(state.tables());
+            store.indexer().set_indexes(state.schema().tables());
             store.follow_bases(|table| state.loads().is_hydrating(table));
             store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
 

@@ -174,7 +174,7 @@ fn summary(recovery: &ForcedRecovery) -> String {
         names(state, state.voters().iter().copied())
     );
 
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         let replicas = ring.vnodes().map(|vnode| ring.replicas_of(keyspace, vnode));
         let gone = replicas.filter(|it| it.nodes.iter().all(|replica| state.is_expelled(replica.node))).count();
         if gone > 0 {

@@ -95,7 +95,7 @@ pub fn plain_json_sample() -> Vec<u8> {
 /// A value that is read from JSON must be written so that it is read back unchanged.
 pub fn plain_json(data: &[u8]) {
     let Ok(document) = json::plain::parse(&String::from_utf8_lossy(data)) else { return };
-    for column in &CLUSTER.table(TABLE).expect("the table exists").columns {
+    for column in &CLUSTER.schema().table(TABLE).expect("the table exists").columns {
         let Ok(value) = json::plain::value(&column.ty, &document[&*column.name]) else { continue };
 
         let mut text = String::new();
@@ -134,13 +134,13 @@ pub fn cql_statement(data: &[u8]) {
 /// Each selector must fail or yield a value of the type that it declares.
 fn evaluate_selectors(Parsed { statement, markers, .. }: Parsed, context: &Context) {
     static INPUTS: LazyLock<Vec<Option<Bytes>>> = LazyLock::new(|| {
-        let table = CLUSTER.table(TABLE).expect("the table");
+        let table = CLUSTER.schema().table(TABLE).expect("the table");
         let row = json::columns(ROW.as_bytes(), table).expect("a row");
         table.columns.iter().map(|column| row.iter().find(|(id, _)| *id == column.id)?.1.clone()).collect()
     });
     let syntax::Statement::Select(select) = statement else { return };
-    let table = CLUSTER.table(TABLE).expect("the table");
-    let types = CLUSTER.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
+    let table = CLUSTER.schema().table(TABLE).expect("the table");
+    let types = CLUSTER.schema().types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
     let mut binder = Binder::new(&types, &markers);
     binder.set_table("ks", table);
     for mut selector in select.selectors {

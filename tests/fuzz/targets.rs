@@ -242,7 +242,7 @@ static IDENTITY: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../go
 /// The tables of the kept cluster state.
 static TABLES: LazyLock<Vec<Arc<Table>>> = LazyLock::new(|| {
     let state = Bytes::from(sample(include_str!("../golden/data/v1/cluster-state.hex")));
-    ClusterState::decode(state).expect("the sample is whole").tables().cloned().collect()
+    ClusterState::decode(state).expect("the sample is whole").schema().tables().cloned().collect()
 });
 
 /// A table of counters, one of them static.

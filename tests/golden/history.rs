@@ -75,7 +75,7 @@ fn a_state_with_a_history_is_kept() {
         state = after(&state, &entry);
     }
 
-    let live = state.table(table(2)).expect("the table");
+    let live = state.schema().table(table(2)).expect("the table");
     let (old, new, version) = (live.id, table(3), live.version);
     let tables = vec![RewoundTable {
         keyspace: live.keyspace,

@@ -20,7 +20,7 @@ fn instant_restores_are_kept() {
     }
     assert_eq!(ClusterState::decode(golden("v3/cluster-state-instant", &state.encode())).expect("a state"), state);
     assert!(
-        state.loads().is_hydrating(state.table_named("shop", "ledger").expect("the table").id),
+        state.loads().is_hydrating(state.schema().table_named("shop", "ledger").expect("the table").id),
         "the rewind has swapped"
     );
 }

@@ -55,7 +55,7 @@ fn dropped_columns_are_kept() {
     let state = after(&third, &entry);
     let bytes = golden("v3/cluster-state-dropped-columns", &state.encode());
     assert_eq!(ClusterState::decode(bytes.clone()).expect("a state"), state);
-    assert_eq!(state.dropped_columns(state.table(TABLE).expect("the table")).len(), 2);
+    assert_eq!(state.schema().dropped_columns(state.schema().table(TABLE).expect("the table")).len(), 2);
 
     // The section is the last one, and has fewer than 48 bytes.
     for at in bytes.len() - 48..bytes.len() {

@@ -18,8 +18,8 @@ fn step(state: &ClusterState, name: &str, change: LimitChange) -> (ClusterState,
 #[test]
 fn traffic_limits_are_kept() {
     let mut state = ClusterState::decode(kept("v2/cluster-state-roles", &[])).expect("a state");
-    let table = state.tables().next().expect("a table").clone();
-    let keyspace = state.keyspace(table.keyspace).expect("its keyspace").name.clone();
+    let table = state.schema().tables().next().expect("a table").clone();
+    let keyspace = state.schema().keyspace(table.keyspace).expect("its keyspace").name.clone();
     let address = |text: &str| Subject::Address(text.parse().expect("an address"));
     let set = |subject, rate, concurrency| {
         LimitChange::SetQuota(subject, Quota { rate: NonZeroU32::new(rate), concurrency: NonZeroU32::new(concurrency) })

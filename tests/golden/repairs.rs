@@ -40,7 +40,7 @@ fn state() -> ClusterState {
     let table = RepairScope::Table { keyspace: "shop".into(), table: "imported".into() };
     let keyspace = RepairScope::Keyspace { keyspace: "shop".into() };
     let regions = state.ring().region_names().map(str::to_owned).collect();
-    let unproven = BTreeSet::from([state.table_named("shop", "imported").expect("a table").id]);
+    let unproven = BTreeSet::from([state.schema().table_named("shop", "imported").expect("a table").id]);
     let (at, placement_sum) = (Stamp(AT.0 + 1), state.placement_sum());
     let end =
         RepairChange::End { job: 1, state: RepairState::NotProven, at, placement_sum, unproven, summary: summary() };
@@ -69,7 +69,7 @@ fn repair_jobs_are_kept() {
     assert_eq!(ClusterState::decode(golden("v2/cluster-state-repairs", &state.encode())).expect("a state"), state);
 
     let (job, table) =
-        (state.repairs().job(2).expect("a job"), state.table_named("shop", "imported").expect("a table"));
+        (state.repairs().job(2).expect("a job"), state.schema().table_named("shop", "imported").expect("a table"));
     let finding = |vnode| Finding {
         table: table.id,
         vnode: Vnode(vnode),
@@ -136,8 +136,9 @@ pub fn audit_cycle() -> ([(&'static str, Entry); 2], ClusterState) {
     let at = Stamp(AT.0 + 86_400_000_000);
     let start = state.scheduled_repair(at).expect("a job that is due");
     let state = changed(state, &start);
-    let failed = state.table_named("shop", "imported").expect("a table").id;
-    let tables = state.tables().map(|table| (table.id, move |vnode: Vnode| table.id != failed || vnode != Vnode(1)));
+    let failed = state.schema().table_named("shop", "imported").expect("a table").id;
+    let tables =
+        state.schema().tables().map(|table| (table.id, move |vnode: Vnode| table.id != failed || vnode != Vnode(1)));
     let end = Entry::Repair(RepairChange::EndNight {
         job: state.repairs().jobs().last().expect("a job").id,
         state: RepairState::NotProven,
@@ -191,7 +192,7 @@ fn an_incremental_audit_is_kept() {
 
     assert!(
         state.repairs().is_incremental(1)
-            && state.tables().all(|table| state.repairs().changes_verified_at(table.id) == Some(AT))
+            && state.schema().tables().all(|table| state.repairs().changes_verified_at(table.id) == Some(AT))
     );
     assert_eq!(ClusterState::decode(golden("v5/cluster-state-incremental", &state.encode())).expect("a state"), state);
 }
@@ -225,7 +226,7 @@ fn the_results_of_jobs_are_kept() {
         in_full: vec![("shop.orders".to_owned(), 3)],
     };
 
-    let tables = state.tables().map(|table| (table.id, |_: Vnode| true));
+    let tables = state.schema().tables().map(|table| (table.id, |_: Vnode| true));
     let end = RepairChange::EndAudit {
         job: job.id,
         state: RepairState::NotProven,
@@ -258,7 +259,7 @@ fn the_results_of_jobs_are_kept() {
 #[test]
 fn ledgers_have_extents_from_level_6() {
     let ledgers_at = |state: &ClusterState, extent: &Extent| {
-        let table = state.table_named("shop", "imported").expect("a table");
+        let table = state.schema().table_named("shop", "imported").expect("a table");
         let finding = |vnode| Finding {
             table: table.id,
             vnode: Vnode(vnode),
@@ -277,7 +278,7 @@ fn ledgers_have_extents_from_level_6() {
     };
     let old = state();
     let mut extent = Extent { read_bytes: 70_000, since: Some(AT), ..Extent::default() };
-    extent.in_full.insert(old.table_named("shop", "imported").expect("a table").id, 4);
+    extent.in_full.insert(old.schema().table_named("shop", "imported").expect("a table").id, 4);
     assert_eq!(ledgers_at(&old, &extent).encode(), ledgers_at(&old, &Extent::default()).encode());
 
     let ledgers = ledgers_at(&second_night(), &extent);

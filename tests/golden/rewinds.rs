@@ -31,7 +31,7 @@ pub fn with_table() -> ClusterState {
 
 pub fn kept_rewind() -> Entry {
     let table = RewoundTable {
-        keyspace: with_table().keyspace_named("shop").expect("the keyspace").id,
+        keyspace: with_table().schema().keyspace_named("shop").expect("the keyspace").id,
         keyspace_name: "shop".into(),
         name: "ledger".into(),
         old: OLD,
@@ -61,6 +61,6 @@ fn rewinds_are_kept() {
         ("v3/cluster-state-rewind-loading", loading.clone(), OLD),
     ] {
         assert_eq!(ClusterState::decode(golden(name, &state.encode())).expect("a state"), state, "{name}");
-        assert_eq!(state.table_named("shop", "ledger").expect("the table").id, live, "{name}");
+        assert_eq!(state.schema().table_named("shop", "ledger").expect("the table").id, live, "{name}");
     }
 }

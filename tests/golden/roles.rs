@@ -10,8 +10,8 @@ use crate::kept::{golden, kept};
 #[test]
 fn roles_are_kept() {
     let before = ClusterState::decode(kept("cluster-state", &[])).expect("a state");
-    let table = before.tables().next().expect("a table");
-    let keyspace = before.keyspace(table.keyspace).expect("its keyspace").name.clone();
+    let table = before.schema().tables().next().expect("a table");
+    let keyspace = before.schema().keyspace(table.keyspace).expect("its keyspace").name.clone();
     let hash = |byte| Some(PasswordHash { memory_kib: 19_456, passes: 2, salt: [byte; 16], digest: [!byte; 32] });
     let mut grants = vec![
         Grant { right: Right::Read, scope: Scope::Keyspace(keyspace.clone()) },

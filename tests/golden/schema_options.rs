@@ -90,6 +90,6 @@ fn a_factor_that_was_asked_for_is_kept() {
     let one_zone = ClusterState::decode(kept("v7/cluster-state-witness", &[])).expect("a state");
     let (state, verdict) = apply(&one_zone, Epoch { generation: 0, index: 9 }, &entry);
     assert_eq!(verdict, Ok(Applied::Changed));
-    let keyspace = state.keyspace_named("shop").expect("a keyspace");
+    let keyspace = state.schema().keyspace_named("shop").expect("a keyspace");
     assert_eq!(state.unmet_factors(keyspace), BTreeMap::from([("us".to_owned(), 3)]));
 }

@@ -47,8 +47,8 @@ impl Sim {
     pub fn alter(&mut self, table: usize) {
         let Some(Altering { timely, .. }) = self.altering else { return };
         let latest = self.metadata.latest();
-        let known = latest.table(self.shape.schema.tables[table].id).unwrap().clone();
-        let (keyspace, options) = (latest.keyspace(known.keyspace).unwrap().name.clone(), &known.options);
+        let known = latest.schema().table(self.shape.schema.tables[table].id).unwrap().clone();
+        let (keyspace, options) = (latest.schema().keyspace(known.keyspace).unwrap().name.clone(), &known.options);
         let mut set = OptionChanges::default();
         if table == timely {
             let is_by_timestamp = options.purge_by == PurgeBy::Timestamp;
@@ -108,7 +108,7 @@ impl Node {
             sim.count("purge rules confirmed");
             sim.propose(&entry);
         }
-        for table in self.state.tables() {
+        for table in self.state.schema().tables() {
             for vnode in self.state.ring().vnodes() {
                 let watermark = process.exchange.purged((table.keyspace, vnode));
                 if watermark > self.state.purge_gate(table.id) {

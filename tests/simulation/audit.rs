@@ -225,7 +225,7 @@ impl Node {
 
 /// Whether a record is within its table's lateness, as far as `state` knows.
 fn is_ordinary(state: &ClusterState, record: &CheckedRecord) -> bool {
-    let lateness_s = state.lateness_at(state.table(record.table()).unwrap(), record.stamp());
+    let lateness_s = state.lateness_at(state.schema().table(record.table()).unwrap(), record.stamp());
     record.may_be_named_at(record.stamp(), lateness_s).unwrap()
 }
 

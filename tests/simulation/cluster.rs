@@ -279,7 +279,7 @@ impl Cluster {
         if let Some(suspended) = suspended {
             self.sim.fail(format!("purging has not resumed: {suspended}"));
         }
-        let unconfirmed = self.sim.metadata.latest().unconfirmed_rules().next().map(|rule| format!("{rule:?}"));
+        let unconfirmed = self.sim.metadata.latest().purge_rules().unconfirmed().next().map(|rule| format!("{rule:?}"));
         if let Some(unconfirmed) = unconfirmed {
             self.sim.fail(format!("a change of a purge rule is not confirmed: {unconfirmed}"));
         }
@@ -350,7 +350,7 @@ impl Cluster {
         now_s: i64,
     ) -> Result<Vec<Fragment<EncodedRow>>, String> {
         let schema = &self.sim.shape.schema;
-        let table = self.sim.metadata.latest().table(id).unwrap().clone();
+        let table = self.sim.metadata.latest().schema().table(id).unwrap().clone();
         let command = ReadCommand {
             table: id,
             target: Target::Scan(schema.bits.range(vnode)),

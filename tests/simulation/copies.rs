@@ -77,5 +77,5 @@ pub fn sets(state: &ClusterState, slice: Slice) -> [Vec<NodeId>; 2] {
 }
 
 fn holders_in(state: &ClusterState, (keyspace, vnode): Slice) -> Holders {
-    state.ring().holders_of(state.keyspace(keyspace).unwrap(), vnode)
+    state.ring().holders_of(state.schema().keyspace(keyspace).unwrap(), vnode)
 }

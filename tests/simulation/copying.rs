@@ -162,8 +162,8 @@ impl Node {
         let quarantined = process.store.quarantines().quarantined();
         process.copier.quarantined = quarantined.iter().map(|file| file.id).collect();
         for file in quarantined {
-            let Some(table) = state.table(file.table) else { continue };
-            let keyspace = state.keyspace(table.keyspace).unwrap();
+            let Some(table) = state.schema().table(file.table) else { continue };
+            let keyspace = state.schema().keyspace(table.keyspace).unwrap();
             for vnode in file.vnodes.iter().flat_map(|(first, last)| (first.0..=last.0).map(Vnode)) {
                 let replicas = state.ring().holders_of(keyspace, vnode).replicas;
                 if replicas.contains(own) && !withdrawn.contains_key(&(keyspace.id, vnode)) {

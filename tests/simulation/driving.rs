@@ -97,7 +97,7 @@ impl Cluster {
                 (state.ring().placement(vnode) == placement).then(|| process.store.received_of((keyspace, vnode)))
             };
             let Some(sets) = holders.iter().map(set_if_ready).collect::<Option<Vec<_>>>() else { continue };
-            let mut tables = state.tables().filter(|table| table.keyspace == keyspace);
+            let mut tables = state.schema().tables().filter(|table| table.keyspace == keyspace);
             if tables.all(|table| self.compare_replicas(table.id, vnode, now_s).is_ok()) {
                 self.sim.propose(&Entry::Compared { keyspace, vnodes: [(vnode, placement)].into() });
             } else if sets.windows(2).all(|pair| pair[0] == pair[1]) {
@@ -114,7 +114,7 @@ impl Cluster {
         }
         // Its heirs have all that it can have had.
         if self.sim.damaged.is_some_and(|node| self.nodes[node].is_retired && !self.sim.operator.is_declaring)
-            && state.heirs().next().is_none()
+            && state.topology().heirs().next().is_none()
         {
             self.sim.damaged = None;
         }

@@ -411,7 +411,7 @@ impl Host for SimHost<'_> {
 
     fn lacks_schema(&self, forwarded: &Box<WriteRequest>, _peer: &(usize, Return)) -> bool {
         let table = &forwarded.table.table;
-        self.node.state.table(table.id).is_none_or(|own| own.version < table.version)
+        self.node.state.schema().table(table.id).is_none_or(|own| own.version < table.version)
     }
 
     fn resolve(
@@ -558,7 +558,7 @@ impl Host for SimHost<'_> {
         }
         let stamped = Stamped { number: writer.number, name, stamp, timestamp };
         self.sim.oracle.writes.entry((writer.table, slice.1)).or_default().push(stamped);
-        let lateness_s = self.node.state.lateness_at(self.node.state.table(record.table()).unwrap(), stamp);
+        let lateness_s = self.node.state.lateness_at(self.node.state.schema().table(record.table()).unwrap(), stamp);
         if writer.table == COUNTERS {
             if increments::deletion(writer.number).is_none() {
                 self.sim.check_shard(slice, record);

@@ -43,7 +43,7 @@ impl Sim {
 
     /// A node holds that merges count. By now the handshake must detect any directory from before their end.
     pub fn audit_merges_confirmed(&mut self, merged: &ReplicasMerged, exchange: &Exchange) {
-        let keyspace = self.metadata.latest().table(merged.table).unwrap().keyspace;
+        let keyspace = self.metadata.latest().schema().table(merged.table).unwrap().keyspace;
         for vnode in &merged.vnodes {
             let bound = self.backdating.audit.clock_bounds[&(merged.table, *vnode)];
             if exchange.reconciled((keyspace, *vnode)) <= bound {

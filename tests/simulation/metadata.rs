@@ -73,11 +73,11 @@ impl Sim {
     /// Adds a column to a table. Nodes that know it write to it, so their records reach replicas that do not.
     pub fn add_column(&mut self) {
         let id = self.shape.schema.tables[self.random.below(COUNTERS as u64) as usize].id;
-        let table = self.metadata.latest.table(id).unwrap();
+        let table = self.metadata.latest.schema().table(id).unwrap();
         let column =
             ColumnDefinition { name: format!("c{}", table.version), ty: Type::Blob, kind: ColumnKind::Regular };
         let alter = AlterTable {
-            keyspace: self.metadata.latest.keyspace(table.keyspace).unwrap().name.clone(),
+            keyspace: self.metadata.latest.schema().keyspace(table.keyspace).unwrap().name.clone(),
             name: table.name.clone(),
             add: vec![column],
             ..AlterTable::default()
@@ -124,7 +124,7 @@ impl Node {
         let Process { store, exchange, .. } = self.running();
         store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
         store.table_lifecycle().set_tables(&specs(state))?;
-        store.indexer().set_indexes(state.tables());
+        store.indexer().set_indexes(state.schema().tables());
         store.purge_rules().set_purge_rules(|table| state.purge_rule(table));
         let duties = Duties::of(state, own, &store.marks());
         duties.take_up(store, || &mut *exchange, Instant(sim.now_us), time)?;
@@ -145,7 +145,7 @@ impl Node {
         let mut is_done = Duties::of(&state, own, &store.marks()).let_go(store).is_ok();
         let marks = store.marks();
         watermarks.forget(|slice| marks.is_foreign(*slice));
-        if is_done && state.plan().is_none() && state.ended_plan().is_some() {
+        if is_done && state.topology().plan().is_none() && state.topology().ended_plan().is_some() {
             match stamper.next(Stamp::default(), || wall_us).map(|guard| guard.renew(|slice| marks.is_foreign(slice))) {
                 Ok(renewed) => renewed.into_iter().for_each(|incarnation| exchange.renew(incarnation)),
                 Err(_) => is_done = false,

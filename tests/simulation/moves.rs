@@ -167,7 +167,7 @@ impl Cluster {
             // Data in a memtable would reach a file later.
             process.store.flush(None).unwrap();
             for (file, path) in process.store.live_files() {
-                let keyspace = self.sim.metadata.latest().table(file.table).unwrap().keyspace;
+                let keyspace = self.sim.metadata.latest().schema().table(file.table).unwrap().keyspace;
                 let sstable = Sstable::open(&node.disk, &path, Arc::new(BlockCache::new(0))).unwrap();
                 let mut slices = sstable.vnodes().spans.iter().map(|span| (keyspace, span.vnode));
                 if let Some(slice) = slices.find(|slice| !self.sim.holders(*slice).contains(&node.id())) {

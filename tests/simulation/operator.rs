@@ -172,9 +172,9 @@ impl Sim {
     }
 
     fn abort_plan(&mut self) {
-        let Some(plan) = self.metadata.latest().plan().map(|plan| plan.id) else { return };
+        let Some(plan) = self.metadata.latest().topology().plan().map(|plan| plan.id) else { return };
         self.propose(&Entry::Topology(TopologyChange::Abort { plan }));
-        let is_reversed = self.metadata.latest().plan().is_some();
+        let is_reversed = self.metadata.latest().topology().plan().is_some();
         self.count(if is_reversed { "plans reversed" } else { "plans aborted" });
     }
 

@@ -549,8 +549,8 @@ PLANTS = [
         "keeping_values(spec.id.is_internal() && !crate::planted(150))")]),
     (151, "moves and rebuilds omit the hidden tables", [(
         "src/cluster/repair/stream/receiver.rs",
-        "state.stored_tables()",
-        "state.stored_tables().filter(|table| !(crate::planted(151) && table.id.is_internal()))"), (
+        "state.schema().stored_tables()",
+        "state.schema().stored_tables().filter(|table| !(crate::planted(151) && table.id.is_internal()))"), (
         "src/storage/store/replication/stream.rs",
         "table.spec().keyspace == keyspace",
         "table.spec().keyspace == keyspace && !(crate::planted(151) && table.spec().id.is_internal())")]),

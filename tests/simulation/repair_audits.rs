@@ -78,7 +78,8 @@ impl Node {
 
     fn drive_audit(&mut self, sim: &mut Sim, keyspace: KeyspaceId, vnodes: Vec<Vnode>, compared: Option<Slice>) {
         // As in the server, the hidden tables are left out: healing would turn proposals into expired cells.
-        let tables = self.state.tables().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
+        let tables =
+            self.state.schema().tables().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
         let task = AuditTask { keyspace, vnodes, tables, regions: Vec::new(), heal: true };
         let audit = Audit::new(self.id(), &self.state, &task, sim.random.next(), Stamp(self.wall_us(sim)));
         self.spawn_audit_task(sim, Work::Driving(Box::new(audit), sim.now_us, compared));

@@ -79,7 +79,7 @@ impl Schema {
             };
             let id = TableId(Uuid::from_u128(number));
             *state = applied(state, &Entry::CreateTable { id, table }).0;
-            let keyspace = state.keyspace_named(keyspace).unwrap().id;
+            let keyspace = state.schema().keyspace_named(keyspace).unwrap().id;
             tables.push(Table { id, keyspace, durability, lateness_us: i64::from(lateness_s) * 1_000_000 });
         }
         let row_key = |number| ClusteringKey::encode(&clustering(number), &[(Type::Blob, Order::Ascending)]).unwrap();
@@ -179,7 +179,7 @@ pub fn specs(state: &ClusterState) -> Vec<TableSpec> {
         live: None,
         label: Default::default(),
     };
-    state.stored_tables().map(|table| spec(table)).collect()
+    state.schema().stored_tables().map(|table| spec(table)).collect()
 }
 
 fn clustering(row: u8) -> Vec<Bytes> {

@@ -132,7 +132,7 @@ impl Node {
         if sim.has_tiny_blocks {
             store.use_tiny_blocks();
         }
-        store.indexer().set_indexes(self.state.tables());
+        store.indexer().set_indexes(self.state.schema().tables());
         store.purge_rules().set_purge_rules(|table| self.state.purge_rule(table));
         if sim.shape.is_archiving {
             store.replication_log().set_archived(Some(Default::default()))?;

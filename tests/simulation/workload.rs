@@ -104,7 +104,7 @@ impl Workload {
 
     fn begin_write(&mut self, sim: &mut Sim, client: usize, change: Change, level: Consistency) {
         let (schema, state) = (&sim.shape.schema, sim.metadata.latest());
-        let keyspace = state.keyspace(schema.tables[change.table].keyspace).unwrap();
+        let keyspace = state.schema().keyspace(schema.tables[change.table].keyspace).unwrap();
         let replicas = state.ring().replicas(keyspace, schema.partition(change.partition).token());
         // A client that is not token-aware makes nodes forward.
         let coordinator = match sim.random.one_in(4) {

@@ -36,9 +36,9 @@ impl Node {
         let state = tables::cluster_state(&["a"], vnode_bits, statements);
         Node {
             vfs: Arc::new(vfs),
-            tables: state.stored_tables().map(|table| Table::clone(table)).collect(),
+            tables: state.schema().stored_tables().map(|table| Table::clone(table)).collect(),
             identity: Identity { cluster: state.cluster(), node: NODE, vnode_bits },
-            keyspace: state.keyspace_named(KEYSPACE).unwrap().id,
+            keyspace: state.schema().keyspace_named(KEYSPACE).unwrap().id,
         }
     }
 

@@ -201,7 +201,7 @@ fn too_few_sources_keep_the_remaining_data_until_the_loss_is_accepted() {
 fn the_heir_of_a_single_copy_starts_empty_once_the_loss_is_accepted() {
     let (mut world, replication) = (World::new(1), [("eu".to_owned(), 1)].into());
     world.commit(&Entry::from(CreateKeyspace { name: "single".into(), replication, if_not_exists: false }));
-    world.keyspace = world.state.keyspace_named("single").unwrap().id;
+    world.keyspace = world.state.schema().keyspace_named("single").unwrap().id;
     world.commit(&Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: Some(NodeId(SPARE)) }));
     let failed = world.attempt(SPARE);
     assert!(!failed.is_empty() && failed.values().all(|reason| reason.contains("its only replica")), "{failed:?}");

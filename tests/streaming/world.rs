@@ -136,7 +136,7 @@ fn specs(state: &ClusterState) -> Vec<TableSpec> {
         live: None,
         label: Default::default(),
     };
-    state.stored_tables().map(spec).collect()
+    state.schema().stored_tables().map(spec).collect()
 }
 
 /// One call that was answered.
@@ -438,6 +438,7 @@ impl World {
         let range =
             |table: &Arc<Table>| DigestRange { table: table.id, tokens, after: None, now_s: 0, purged_before: None };
         self.state
+            .schema()
             .tables()
             .map(|table| node.store.reader().partition_digests(&range(table), usize::MAX).unwrap().partitions)
             .collect()

@@ -165,7 +165,7 @@ PLANTS = [
     fault(16, "--skip-damaged does not list the ranges that it loses",
           ("server/src/features/restore/job/damage_plan.rs", "plan.lost_ranges.push(", "if PLANTED { continue; } @")),
     fault(17, "a cluster is said to have had no keyspaces",
-          ("server/src/features/restore/job/plan.rs", "if moment.state.keyspaces().next().is_none()",
+          ("server/src/features/restore/job/plan.rs", "if moment.state.schema().keyspaces().next().is_none()",
            "@ || (PLANTED && matches!(what, What::All(_)))")),
     fault(18, "a load fails with an internal error while a node is down",
           ("server/src/features/restore/admin/load_plan.rs", "let mut warnings = self.down_nodes(&begun, restore);",
@@ -181,8 +181,8 @@ PLANTS = [
 
     # These need few replicas, a lost region or a cancelled undo.
     fault(21, "replacing a dead node discards the last copies of moving vnodes",
-          ("src/cluster/topology/last_copies.rs", "state.plan()?;\n        let after",
-           "state.plan().filter(|_| !PLANTED)?; let after")),
+          ("src/cluster/topology/last_copies.rs", "state.topology().plan()?;\n        let after",
+           "state.topology().plan().filter(|_| !PLANTED)?; let after")),
     fault(22, "an old directory of the only replica raises no alarm",
           ("server/src/replication/rollback_loss.rs", "if keyspaces.is_empty()", "@ || PLANTED")),
     fault(23, "a restore does not name an earlier loss",
@@ -249,7 +249,7 @@ PLANTS = [
           MARK_RESTART, refuse_writes("trefoil_storage::marked_within(18)")),
     fault(37, "a node refuses writes for 15 s when it loses a peer",
           MARK_LOST_PEER, refuse_writes("trefoil_storage::marked_within(15)")),
-    fault(38, "plain writes fail while vnodes move", refuse_writes("self.node.state.plan().is_some()")),
+    fault(38, "plain writes fail while vnodes move", refuse_writes("self.node.state.topology().plan().is_some()")),
     fault(39, "a healthy cluster refuses the timestamps of drivers as too old",
           refuse_writes("request.default_timestamp.is_some()", 'Invalid(super::failure::Invalid::new("too old"))')),
     fault(40, "the CQL port closes every connection",
@@ -265,7 +265,7 @@ PLANTS = [
           MARK_LOAD,
           refuse_loads("trefoil_storage::marked_within(120)", "FailedPrecondition", "a restore is running")),
     fault(45, "a plan blocks loads for two minutes after its end",
-          before_writes("if self.node.state.plan().is_some() { trefoil_storage::mark(); }"),
+          before_writes("if self.node.state.topology().plan().is_some() { trefoil_storage::mark(); }"),
           refuse_loads("trefoil_storage::marked_within(120)", "FailedPrecondition", "a plan is running")),
     fault(46, "a node that has seen an old level refuses loads after the upgrade",
           before_writes("if self.node.state.level() < trefoil_meta::metadata::Level::NEWEST "

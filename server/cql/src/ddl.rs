@@ -73,8 +73,8 @@ fn computed(keyspace: &str) -> Error {
 pub fn check(entry: &Entry, state: &ClusterState) -> Result<()> {
     if let Entry::View(change) = entry
         && let ViewAction::Create { table, view, .. } = &change.action
-        && let Some(base) = state.table_named(&change.keyspace, table)
-        && state.view_named(&change.keyspace, &view.name).is_none()
+        && let Some(base) = state.schema().table_named(&change.keyspace, table)
+        && state.schema().view_named(&change.keyspace, &view.name).is_none()
     {
         view_source(state, &change.keyspace, base, view)?;
     }
@@ -114,7 +114,8 @@ pub fn change(statement: &Statement, before: &ClusterState) -> Option<SchemaChan
         Statement::AlterType { .. } => (Updated, ty()),
         Statement::Plain(DdlStatement::DropType(_)) => (Dropped, ty()),
         Statement::DropIndex(_) => {
-            let mut tables = before.keyspace_named(keyspace).into_iter().flat_map(|found| before.tables_in(found));
+            let mut tables =
+                before.schema().keyspace_named(keyspace).into_iter().flat_map(|found| before.schema().tables_in(found));
             let indexed = tables.find(|table| table.options.indexes.iter().any(|index| index.name == name));
             (Updated, indexed.map_or(SchemaObject::Keyspace, |table| SchemaObject::Table(table.name.clone())))
         }
@@ -149,7 +150,7 @@ pub fn warnings(item: &Item, plan: &Plan, after: &ClusterState) -> Vec<String> {
 
 /// Whether the keyspace has more than one replica, and no factor was lowered.
 fn is_as_asked(state: &ClusterState, name: &str, asked: &Replication) -> bool {
-    let keyspace = state.keyspace_named(name).map(|keyspace| &**keyspace);
+    let keyspace = state.schema().keyspace_named(name).map(|keyspace| &**keyspace);
     let factors = system::options::factors(state.ring(), keyspace);
     let asked_in = |region: &String| match asked {
         Replication::Exact(_) => None,

@@ -17,7 +17,7 @@ pub(crate) fn keyspace_of<'a>(name: &'a Name, in_use: Option<&'a str>) -> Result
 
 /// Fails unless there is a keyspace of this name, stored or of the system.
 pub(crate) fn check_keyspace(state: &ClusterState, keyspace: &str) -> Result<()> {
-    match state.keyspace_named(keyspace).is_some() || system::is_computed(state, keyspace) {
+    match state.schema().keyspace_named(keyspace).is_some() || system::is_computed(state, keyspace) {
         true => Ok(()),
         false => Err(no_keyspace(keyspace)),
     }
@@ -26,7 +26,7 @@ pub(crate) fn check_keyspace(state: &ClusterState, keyspace: &str) -> Result<()>
 /// A stored table.
 pub(crate) fn table<'a>(state: &'a ClusterState, keyspace: &str, name: &str) -> Result<&'a Arc<Table>> {
     check_keyspace(state, keyspace)?;
-    state.table_named(keyspace, name).ok_or_else(|| match state.view_named(keyspace, name) {
+    state.schema().table_named(keyspace, name).ok_or_else(|| match state.schema().view_named(keyspace, name) {
         Some((base, _)) => {
             Error::invalid(format!("{keyspace}.{name} is a materialized view; write to its table, {}", base.name))
         }

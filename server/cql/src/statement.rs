@@ -57,7 +57,7 @@ pub enum Admin {
 /// Parses `text` and resolves it against `state`. Tables without a keyspace are looked up in `keyspace`.
 pub fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<Statement> {
     let Parsed { statement, markers, vector, normalized } = syntax::parse(text)?;
-    let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
+    let types = state.schema().types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect();
     let mut binder = Binder::new(&types, &markers);
 
     let plan = match statement {
@@ -113,7 +113,7 @@ pub fn named_tables(state: &ClusterState, keyspace: Option<&str>, text: &str) ->
 
     let stored = names.into_iter().filter_map(|(right, name)| {
         let keyspace = lookup::keyspace_of(&name, keyspace).ok()?.to_owned();
-        (state.keyspace_named(&keyspace).is_some() || !system::is_computed(state, &keyspace))
+        (state.schema().keyspace_named(&keyspace).is_some() || !system::is_computed(state, &keyspace))
             .then_some((right, keyspace, name.name))
     });
     stored.collect()
@@ -143,8 +143,9 @@ impl Statement {
 
     /// Whether its tables are unchanged in `state`. If not, the text must be prepared again.
     pub fn is_current(&self, state: &ClusterState) -> bool {
-        let is_same =
-            |table: &Arc<Table>| state.table(table.id).is_some_and(|now| Arc::ptr_eq(now, table) || now == table);
+        let is_same = |table: &Arc<Table>| {
+            state.schema().table(table.id).is_some_and(|now| Arc::ptr_eq(now, table) || now == table)
+        };
         match &self.plan {
             Plan::Select(select) if select.system_table().is_some() => system::is_computed(state, select.keyspace()),
             Plan::Select(select) => is_same(select.stored_table()),

@@ -72,7 +72,7 @@ pub(super) fn hide_schema(call: &Call, state: &ClusterState, schema: &mut v1::De
     schema.keyspace_options.retain(|keyspace, _| call.sees(Object::Keyspace(keyspace)));
 
     let mut used = BTreeSet::new();
-    for table in schema.tables.iter().filter_map(|table| state.table_named(&table.keyspace, &table.name)) {
+    for table in schema.tables.iter().filter_map(|table| state.schema().table_named(&table.keyspace, &table.name)) {
         for column in &table.columns {
             add_user_types(&column.ty, &mut used);
         }
@@ -102,14 +102,14 @@ pub(crate) fn hide_keyspaces(call: &Call, mut topology: v1::Topology) -> v1::Top
 
 /// Removes the purpose of the running plan from a refusal, unless the caller may see plans. It can name a keyspace.
 pub(super) fn hide_plan(call: &Call, state: &ClusterState, message: &mut String) {
-    if let Some(plan) = state.plan().filter(|_| !call.may(Right::Monitor, Object::Cluster)) {
+    if let Some(plan) = state.topology().plan().filter(|_| !call.may(Right::Monitor, Object::Cluster)) {
         *message = message.replace(&plan.purpose_in_refusal(), "");
     }
 }
 
 /// Denies cancelling a restore unless the caller may drop all of its `tables`.
 pub(super) fn check_cancel(call: &Call, state: &ClusterState, tables: &BTreeSet<TableId>) -> Result<(), Denial> {
-    let mut keyspaces = tables.iter().filter_map(|id| state.keyspace(state.table(*id)?.keyspace));
+    let mut keyspaces = tables.iter().filter_map(|id| state.schema().keyspace(state.schema().table(*id)?.keyspace));
     keyspaces.try_for_each(|keyspace| call.require(Right::Schema, Object::Keyspace(&keyspace.name)))
 }
 

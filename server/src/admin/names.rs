@@ -39,7 +39,7 @@ pub(super) fn data_members(state: &ClusterState) -> impl Iterator<Item = &Node> 
 }
 
 pub(super) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, Status> {
-    let keyspace = state.keyspace_named(name).map(|keyspace| keyspace.id.0);
+    let keyspace = state.schema().keyspace_named(name).map(|keyspace| keyspace.id.0);
     keyspace.ok_or_else(|| {
         let invalid = v1::InvalidDetail::new("there is no such keyspace").table(name, "");
         v1::Error::not_found(invalid).into_status()
@@ -48,7 +48,7 @@ pub(super) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, St
 
 pub(super) fn table_named(state: &ClusterState, reference: &v1::TableRef) -> Result<TableId, Status> {
     let v1::TableRef { keyspace, name, .. } = reference;
-    let table = state.table_named(keyspace, name).map(|table| table.id);
+    let table = state.schema().table_named(keyspace, name).map(|table| table.id);
     table.ok_or_else(|| {
         let invalid = v1::InvalidDetail::new("there is no such table").table(keyspace, name);
         v1::Error::not_found(invalid).into_status()
@@ -66,8 +66,8 @@ pub(super) fn known_node(state: &ClusterState, id: u32) -> Result<NodeId, Status
 
 /// The names of a table and its keyspace.
 pub(super) fn table_name(state: &ClusterState, id: TableId) -> Option<(String, String)> {
-    let table = state.table(id)?;
-    Some((state.keyspace(table.keyspace)?.name.clone(), table.name.clone()))
+    let table = state.schema().table(id)?;
+    Some((state.schema().keyspace(table.keyspace)?.name.clone(), table.name.clone()))
 }
 
 /// The table ID in a call from another node; `None` if it is empty.

@@ -69,7 +69,7 @@ pub(crate) enum Emptiness {
 
 impl Emptiness {
     pub(crate) fn observe(&mut self, state: &ClusterState) {
-        *self = match (state.keyspaces().next(), *self) {
+        *self = match (state.schema().keyspaces().next(), *self) {
             (None, _) => Emptiness::Now,
             (Some(_), Emptiness::Now) => Emptiness::Until(Instant::now()),
             (Some(_), unchanged) => unchanged,

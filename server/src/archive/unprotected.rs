@@ -48,7 +48,7 @@ impl Unprotected {
     pub(super) fn observe(&self, before: &ClusterState, after: &ClusterState, now: Stamp) -> Result<()> {
         let mut opened = before.loading_tables();
         let loading = after.loading_tables();
-        opened.retain(|id| after.table(*id).is_some() && !loading.contains(id));
+        opened.retain(|id| after.schema().table(*id).is_some() && !loading.contains(id));
 
         for table in &opened {
             // An undo can load into a table that still awaits its backup.

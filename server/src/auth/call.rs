@@ -264,7 +264,8 @@ impl Call {
     /// As [`Call::require`], for a table that is named by its ID.
     pub(crate) fn require_by_id(&self, right: Right, id: TableId) -> Result<(), Denial> {
         let allowed = self.test(|role, state| {
-            let table = state.table(id).and_then(|table| Some((state.keyspace(table.keyspace)?, table)));
+            let table =
+                state.schema().table(id).and_then(|table| Some((state.schema().keyspace(table.keyspace)?, table)));
             role.may(
                 right,
                 table.map_or(Object::Cluster, |(keyspace, table)| Object::Table(&keyspace.name, &table.name)),

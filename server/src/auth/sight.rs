@@ -18,7 +18,7 @@ pub(crate) fn sees(rights: Rights<'_>, object: Object<'_>) -> bool {
 
 /// Whether a role sees a user-defined type, which need not exist. A right on a table shows the types that it uses.
 pub(super) fn sees_type(rights: Rights<'_>, state: &ClusterState, keyspace: &str, name: &str) -> bool {
-    let tables = rights.tables_in(keyspace).filter_map(|table| state.table_named(keyspace, table));
+    let tables = rights.tables_in(keyspace).filter_map(|table| state.schema().table_named(keyspace, table));
     let mut is_wanted = |ty: &Type| matches!(ty, Type::User { definition, .. } if definition.name == name);
     sees_all_of(rights, Object::Keyspace(keyspace))
         || tables.flat_map(|table| &table.columns).any(|column| column.ty.any(&mut is_wanted))

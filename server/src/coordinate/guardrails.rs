@@ -196,7 +196,7 @@ impl Guardrails {
                 return Err(v1::InvalidDetail::new(NO_LATENESS).table(keyspace, name));
             }
             DdlStatement::AlterTable(AlterTable { keyspace, name, add, drop, .. }) if !add.is_empty() => {
-                let present = state.table_named(keyspace, name).map_or(0, |table| table.columns.len());
+                let present = state.schema().table_named(keyspace, name).map_or(0, |table| table.columns.len());
                 let checked = self.check_columns((present + add.len()).saturating_sub(drop.len()));
                 return checked.map_err(|invalid| v1::InvalidDetail::from(invalid).table(keyspace, name));
             }
@@ -205,7 +205,7 @@ impl Guardrails {
 
         let of_table = |invalid: Invalid| v1::InvalidDetail::from(invalid).table(&create.keyspace, &create.name);
         self.check_columns(create.columns.len()).map_err(of_table)?;
-        if state.table_named(&create.keyspace, &create.name).is_some() {
+        if state.schema().table_named(&create.keyspace, &create.name).is_some() {
             return Ok(());
         }
 
@@ -213,10 +213,10 @@ impl Guardrails {
             return Err(of_table(Invalid::new(NO_LATENESS)));
         }
 
-        let keyspace = state.keyspace_named(&create.keyspace);
-        let in_keyspace = keyspace.map_or(0, |keyspace| state.tables_in(keyspace).count() as u64);
+        let keyspace = state.schema().keyspace_named(&create.keyspace);
+        let in_keyspace = keyspace.map_or(0, |keyspace| state.schema().tables_in(keyspace).count() as u64);
         for (count, limit, setting) in [
-            (state.tables().count() as u64, self.tables_max, "tables_max"),
+            (state.schema().tables().count() as u64, self.tables_max, "tables_max"),
             (in_keyspace, self.tables_per_keyspace_max, "tables_per_keyspace_max"),
         ] {
             if count >= limit {
@@ -228,7 +228,7 @@ impl Guardrails {
 
     fn check_keyspace(&self, name: &str, state: &ClusterState) -> Result<(), v1::InvalidDetail> {
         let limit = self.keyspaces_max;
-        if (state.keyspaces().count() as u64) < limit || state.keyspace_named(name).is_some() {
+        if (state.schema().keyspaces().count() as u64) < limit || state.schema().keyspace_named(name).is_some() {
             return Ok(());
         }
         metrics::keyspace_refusal();

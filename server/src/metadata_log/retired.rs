@@ -69,7 +69,7 @@ impl RetiredTypes {
         let mut facts = self.facts.clone();
         facts.extend(news);
         if facts.len() > FACTS_MAX {
-            let present = state.tables().flat_map(|table| of_table(keyspace_of(state, table), table));
+            let present = state.schema().tables().flat_map(|table| of_table(keyspace_of(state, table), table));
             let in_use: BTreeMap<u64, u64> = present.filter(|fact| is_contradicted(&facts, *fact)).collect_map();
             let mut ranked: Vec<(Fact, u64)> = facts.into_iter().collect();
             ranked.sort_by_cached_key(|((subject, _), index)| (in_use.contains_key(subject), *index));
@@ -83,9 +83,12 @@ impl RetiredTypes {
 /// The facts of `before` that `after` lacks.
 pub(super) fn between(before: &ClusterState, after: &ClusterState) -> Facts {
     let mut retired = Facts::new();
-    for table in before.tables().filter(|old| after.table(old.id).is_none_or(|new| !Arc::ptr_eq(old, new))) {
+    for table in
+        before.schema().tables().filter(|old| after.schema().table(old.id).is_none_or(|new| !Arc::ptr_eq(old, new)))
+    {
         let keyspace = keyspace_of(before, table);
-        let kept = after.table_named(keyspace, &table.name).map(|new| of_table(keyspace, new)).unwrap_or_default();
+        let kept =
+            after.schema().table_named(keyspace, &table.name).map(|new| of_table(keyspace, new)).unwrap_or_default();
         let room = FACTS_MAX - retired.len();
         retired.extend(of_table(keyspace, table).difference(&kept).take(room).map(|fact| (*fact, after.epoch().index)));
     }
@@ -123,7 +126,7 @@ fn is_contradicted(facts: &Facts, (subject, value): Fact) -> bool {
 }
 
 fn keyspace_of<'a>(state: &'a ClusterState, table: &Table) -> &'a str {
-    state.keyspace(table.keyspace).map_or("", |keyspace| keyspace.name.as_str())
+    state.schema().keyspace(table.keyspace).map_or("", |keyspace| keyspace.name.as_str())
 }
 
 fn of_table(keyspace: &str, table: &Table) -> BTreeSet<Fact> {

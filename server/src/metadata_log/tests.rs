@@ -47,7 +47,7 @@ fn ids(numbers: &[u32]) -> std::collections::BTreeSet<NodeId> {
 }
 
 fn keyspaces(log: &RaftLog) -> Vec<String> {
-    log.state().keyspaces().map(|keyspace| keyspace.name.clone()).collect()
+    log.state().schema().keyspaces().map(|keyspace| keyspace.name.clone()).collect()
 }
 
 /// The node that a quorum takes for the leader.

@@ -42,7 +42,7 @@ impl Links {
         }
 
         // A node that has retired can open no link, but still has to finish its clients' requests.
-        let is_retiring = state.plan().is_some_and(|plan| plan.retiring.contains(&shared.identity.node));
+        let is_retiring = state.topology().plan().is_some_and(|plan| plan.retiring.contains(&shared.identity.node));
         for (number, (lane, runtime)) in self.lanes.iter().enumerate() {
             for node in state.ring().nodes() {
                 let Some(is_standing) = ties.get(&node.id).map(|tie| is_retiring || tie.is_standing(number)) else {

@@ -102,7 +102,7 @@ impl Follower {
             store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
             store.table_lifecycle().set_tables(&specs)?;
             store.follow_bases(|table| next.loads().is_hydrating(table));
-            store.indexer().set_indexes(next.tables());
+            store.indexer().set_indexes(next.schema().tables());
             store.purge_rules().set_purge_rules(|table| next.purge_rule(table));
             store.table_lifecycle().record_loading_tables()?;
             replication.take_up(&next)

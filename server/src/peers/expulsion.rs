@@ -74,7 +74,7 @@ pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32
 /// Whether the latest plan has retired `node`, which handed over its data and may still have clients.
 pub(super) fn has_just_retired(state: &ClusterState, node: NodeId) -> bool {
     state.ring().node(node).is_some_and(|node| node.state == NodeState::Gone)
-        && state.ended_plan().is_some_and(|ended| ended.plan.retiring.contains(&node))
+        && state.topology().ended_plan().is_some_and(|ended| ended.plan.retiring.contains(&node))
 }
 
 /// Records the expulsion in the failure of a call that this node made, if it has one.

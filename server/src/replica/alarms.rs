@@ -81,9 +81,9 @@ fn crashed(name: &str) -> String {
 
 /// Names one of `count` affected tables.
 fn name(state: &ClusterState, id: TableId, count: usize) -> Option<String> {
-    let table = state.table(id)?;
+    let table = state.schema().table(id)?;
     let others = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
-    Some(format!("table {}.{}{others}", state.keyspace(table.keyspace)?.name, table.name))
+    Some(format!("table {}.{}{others}", state.schema().keyspace(table.keyspace)?.name, table.name))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ impl Replication {
     pub(crate) fn stuck_rebuild(&self, state: &ClusterState) -> Option<String> {
         let failures = self.rebuild_failures();
         let stuck = failures.iter().filter(|failure| failure.is_stuck());
-        let mut stuck = stuck.filter_map(|failure| Some((state.keyspace(failure.slice.0)?, failure)));
+        let mut stuck = stuck.filter_map(|failure| Some((state.schema().keyspace(failure.slice.0)?, failure)));
         let (keyspace, first) = stuck.next()?;
         Some(format!(
             "the rebuild of {} vnodes keeps failing; vnode {} of keyspace {}: {}; see `trefoil rebuild`",

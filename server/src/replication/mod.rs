@@ -322,7 +322,7 @@ impl Replication {
     /// Forgets the state of dropped keyspaces, which peers may still report for a while. Peers may also report
     /// keyspaces that this node does not know yet, and the state of those is kept.
     pub(crate) fn forget_dropped(&self, state: &ClusterState) {
-        let is_dropped = |slice: &Slice| state.is_keyspace_dropped(slice.0);
+        let is_dropped = |slice: &Slice| state.schema().is_keyspace_dropped(slice.0);
         let mut exchange = self.exchange.lock();
         let gone: Vec<Slice> = exchange.slices().filter(is_dropped).collect();
         for slice in gone {

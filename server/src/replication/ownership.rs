@@ -58,7 +58,7 @@ impl Replication {
         self.known.lock().forget(|slice| marks.is_foreign(*slice));
 
         // Once per plan, and never on a ring that has not changed.
-        if state.plan().is_none() && state.ended_plan().is_some() {
+        if state.topology().plan().is_none() && state.topology().ended_plan().is_some() {
             let Some(stamp) = stamp() else { return Ok(false) };
             if let Some(incarnation) = stamp.renew(|slice| marks.is_foreign(slice)) {
                 self.exchange.lock().renew(incarnation);

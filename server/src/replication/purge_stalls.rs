@@ -76,13 +76,14 @@ impl PurgeStalls {
     fn update(&mut self, observed: &Observed<'_>, now: Instant) {
         let state = observed.state;
         let patience = observed.purge_delay().saturating_mul(PATIENCE_PURGE_DELAYS).max(PATIENCE_MIN);
-        let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.unconfirmed_rules().collect_map();
+        let awaited: BTreeMap<TableId, &BTreeSet<NodeId>> = state.purge_rules().unconfirmed().collect_map();
 
         let before = std::mem::take(&mut self.since);
         let mut stalled: BTreeMap<Cause<'_>, Vec<String>> = BTreeMap::new();
-        for table in state.tables() {
+        for table in state.schema().tables() {
             let node = awaited.get(&table.id).and_then(|nodes| nodes.first()).copied();
-            let Some((cause, keyspace)) = observed.cause(table, node).zip(state.keyspace(table.keyspace)) else {
+            let Some((cause, keyspace)) = observed.cause(table, node).zip(state.schema().keyspace(table.keyspace))
+            else {
                 continue;
             };
             let since = before.get(&table.id).copied().unwrap_or(now);
@@ -236,7 +237,7 @@ mod tests {
         let state = &after(&birth_at(&birth, Level::RELEASED).unwrap(), schema);
         let is_alive = |node| node == NodeId(1);
         let held = BatchHold::default().held(state, is_alive, Instant(0));
-        assert!(held.contains(&state.keyspace_named("near").unwrap().id));
+        assert!(held.contains(&state.schema().keyspace_named("near").unwrap().id));
 
         let observed = Observed {
             state,

@@ -24,7 +24,7 @@ pub(super) async fn record(log: &dyn MetadataLog, last_heard: Option<Stamp>) -> 
     let state = log.state();
     let node = log.me();
     let mut keyspaces = BTreeMap::new();
-    for keyspace in state.keyspaces().filter(|keyspace| state.tables_in(keyspace).next().is_some()) {
+    for keyspace in state.schema().keyspaces().filter(|keyspace| state.schema().tables_in(keyspace).next().is_some()) {
         if state.ring().vnodes().any(|vnode| is_only_copy(&state, node, keyspace, vnode)) {
             keyspaces.insert(keyspace.id, keyspace.name.clone());
         }
@@ -59,7 +59,8 @@ pub(crate) fn alarm(state: &ClusterState, own: NodeId) -> Option<String> {
 
 /// Describes a loss. Returns `None` if all its keyspaces were dropped.
 fn describe(loss: &Loss, state: &ClusterState) -> Option<String> {
-    let mut names = loss.keyspaces.iter().filter(|(id, _)| state.keyspace(**id).is_some()).map(|(_, name)| name);
+    let mut names =
+        loss.keyspaces.iter().filter(|(id, _)| state.schema().keyspace(**id).is_some()).map(|(_, name)| name);
     let first = names.next()?;
     let more = match names.count() {
         0 => String::new(),

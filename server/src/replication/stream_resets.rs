@@ -31,7 +31,7 @@ pub(crate) async fn request(
     let keyspaces: BTreeSet<KeyspaceId> = state.change_streams().map(|(_, stream)| stream.keyspace()).collect();
 
     let mut vnodes = BTreeSet::new();
-    for keyspace in state.keyspaces().filter(|keyspace| keyspaces.contains(&keyspace.id)) {
+    for keyspace in state.schema().keyspaces().filter(|keyspace| keyspaces.contains(&keyspace.id)) {
         vnodes.extend(state.ring().vnodes().filter(|vnode| is_chosen(keyspace, *vnode)));
     }
     if vnodes.is_empty() {

@@ -45,7 +45,7 @@ impl DrainRounds {
         now: Stamp,
     ) -> Option<DrainRound> {
         let ring = state.ring();
-        let nodes: Vec<NodeId> = match state.plan() {
+        let nodes: Vec<NodeId> = match state.topology().plan() {
             // A node that has just given up its last vnode may still await acknowledgements.
             Some(_) => ring.members().map(|node| node.id).filter(|id| !state.sizing().parked().contains(id)).collect(),
             None => ring.data_nodes().map(|node| node.id).collect(),

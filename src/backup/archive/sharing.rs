@@ -199,10 +199,10 @@ impl Mark {
         sharing.own_tables.extend(unsteady_tables(&theirs));
         // The supplier's upload may have outlasted a whole restore, undo or suspension, which neither state shows.
         let has_changed = |id: &TableId| {
-            theirs.table(*id).is_none()
+            theirs.schema().table(*id).is_none()
                 || theirs.suspensions().suspension_count(*id) != state.suspensions().suspension_count(*id)
         };
-        sharing.own_tables.extend(state.stored_tables().map(|table| table.id).filter(has_changed));
+        sharing.own_tables.extend(state.schema().stored_tables().map(|table| table.id).filter(has_changed));
 
         for (slice, watermarks) in &part.sections.sharing.supplied {
             let is_unmoved = self.has_same_placement(state, slice.1) && self.has_same_placement(&theirs, slice.1);
@@ -228,7 +228,7 @@ impl Share {
 }
 
 fn holders(state: &ClusterState, (keyspace, vnode): Slice) -> Vec<NodeId> {
-    let Some(keyspace) = state.keyspace(keyspace) else { return Vec::new() };
+    let Some(keyspace) = state.schema().keyspace(keyspace) else { return Vec::new() };
     state.ring().holders_of(keyspace, vnode).replicas.nodes.iter().map(|replica| replica.node).collect()
 }
 
@@ -247,7 +247,7 @@ fn omit(snapshot: &mut Snapshot, state: &ClusterState, sharing: &Sharing, sectio
 
     snapshot.files.retain(|file| {
         let is_shared = !file.table.is_internal() && !sharing.own_tables.contains(&file.table);
-        let Some(table) = state.table(file.table).filter(|_| is_shared) else { return true };
+        let Some(table) = state.schema().table(file.table).filter(|_| is_shared) else { return true };
         let bounds = sections.token_bounds.get(&file.id).map(|(first, last)| (bits.vnode(*first), bits.vnode(*last)));
         let (first, last) = bounds.unwrap_or((Vnode(0), Vnode(u32::MAX)));
         let is_needed = own.range((table.keyspace, first)..=(table.keyspace, last)).next().is_some();

@@ -22,7 +22,7 @@ pub fn has_reached(source: &Source, at: Stamp) -> bool {
 
 /// How many replicas of a vnode have a part and a complete log, and how many replicas there are.
 fn archived_replicas(point: PointInTime<'_>, sample: &Sample, vnode: Vnode) -> (usize, usize) {
-    let Some(keyspace) = point.state.keyspace(sample.keyspace) else { return (0, 0) };
+    let Some(keyspace) = point.state.schema().keyspace(sample.keyspace) else { return (0, 0) };
     let replicas = point.findings.coverage.replicas(point.state, keyspace, vnode);
     let copies = replicas.iter().filter(|(_, is_copy)| *is_copy).filter_map(|(node, _)| point.sources.get(node));
     (copies.filter(|source| has_reached(source, point.at)).count(), replicas.len())
@@ -30,14 +30,14 @@ fn archived_replicas(point: PointInTime<'_>, sample: &Sample, vnode: Vnode) -> (
 
 /// Why a restore of the sample would be refused, if so.
 pub fn refusal(point: PointInTime<'_>, sample: &Sample) -> Option<&'static str> {
-    let Some(keyspace) = point.state.keyspace(sample.keyspace) else { return Some(DROPPED) };
+    let Some(keyspace) = point.state.schema().keyspace(sample.keyspace) else { return Some(DROPPED) };
     let reached = point.sources.iter().filter(|(_, source)| has_reached(source, point.at));
     let closed: BTreeMap<NodeId, Stamp> = reached.map(|(node, _)| (*node, point.at)).collect_map();
     let has_quorums = |vnode: &Vnode| point.findings.coverage.has_quorums(point.state, (keyspace, *vnode), &closed);
 
     if !sample.vnodes.iter().all(has_quorums) {
         Some("the newest backup and its logs lack a quorum of replicas; run `trefoil backup create`")
-    } else if point.state.table(sample.table).is_none() {
+    } else if point.state.schema().table(sample.table).is_none() {
         Some(DROPPED)
     } else if point.findings.loading.contains(&sample.table) {
         Some("the table was restored after the newest backup began; wait for the next one")
@@ -79,7 +79,7 @@ impl Judge<'_> {
     /// Why the two sides may differ although the backup is intact.
     fn doubt(&self, sample: &Sample) -> Option<&'static str> {
         let Judge { point, at_backup, now, .. } = *self;
-        let Some(table) = now.table(sample.table) else { return Some(DROPPED) };
+        let Some(table) = now.schema().table(sample.table) else { return Some(DROPPED) };
         let is_unstable = |slice: Slice| {
             now.ring().placement(slice.1) != at_backup.ring().placement(slice.1)
                 || matches!(now.ring().phase(slice.1), Phase::Learn | Phase::Joint)

@@ -181,7 +181,8 @@ impl DrillLedger {
         }
 
         let sampled: BTreeSet<TableId> = plan.samples.iter().map(|sample| sample.table).collect();
-        self.tables.retain(|table, _| state.table(*table).is_some() && (!plan.is_full || sampled.contains(table)));
+        self.tables
+            .retain(|table, _| state.schema().table(*table).is_some() && (!plan.is_full || sampled.contains(table)));
         if plan.is_full {
             self.last_full = Some((summary.started, *is_over_budget));
         }

@@ -71,7 +71,7 @@ impl Plan {
             held.entry(keyspace).or_default().push(vnode);
         }
 
-        let own = state.tables().filter(|table| held.contains_key(&table.keyspace) && !table.is_staged());
+        let own = state.schema().tables().filter(|table| held.contains_key(&table.keyspace) && !table.is_staged());
         let mut tables: Vec<_> =
             own.map(|table| (store.table_size_bytes(table.id), table.id, table.keyspace)).collect();
         let node_bytes = tables.iter().map(|(bytes, ..)| *bytes).sum();

@@ -63,7 +63,7 @@ impl Holding {
     }
 
     fn narrow(&mut self, state: &ClusterState) {
-        for keyspace in state.keyspaces() {
+        for keyspace in state.schema().keyspaces() {
             let vnodes = self.vnodes.entry(keyspace.id).or_insert_with(|| state.ring().vnodes().collect());
             vnodes.retain(|vnode| is_filled_holder(state, self.node, keyspace, *vnode));
         }

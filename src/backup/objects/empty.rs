@@ -53,7 +53,7 @@ pub fn empty_part(first: &PieceHead) -> Result<Option<Part>> {
 }
 
 fn has_tables(state: &ClusterState) -> bool {
-    state.tables().next().is_some()
+    state.schema().tables().next().is_some()
 }
 
 /// The manifest of the empty backup with these parts, or `None` if there are none.

@@ -118,7 +118,7 @@ impl ReachCache {
             let found = reaches.find(|reach| reach.through().is_some());
             found.unwrap_or_else(|| reach(None, keyspace, &nothing))
         };
-        state.keyspaces().map(|keyspace| &**keyspace).map(of_keyspace).collect()
+        state.schema().keyspaces().map(|keyspace| &**keyspace).map(of_keyspace).collect()
     }
 
     /// The number of vnodes that a round judges.

@@ -45,7 +45,7 @@ impl Gathering {
         }
 
         // A seeded plan copies from the backup, and one that skips it leaves times that cannot be restored.
-        let is_ordinary = state.plan().is_some_and(|plan| plan.seeded.is_empty() && !plan.skips_backup);
+        let is_ordinary = state.topology().plan().is_some_and(|plan| plan.seeded.is_empty() && !plan.skips_backup);
         if !is_ordinary || now.since_us(self.began) >= DELAY_MAX_US || backed_up.lacks_counted_copy(node, state) {
             return false;
         }

@@ -29,7 +29,7 @@ pub enum BackedUp {
 impl BackedUp {
     /// The vnodes of `node` whose move must not end yet.
     pub fn awaited(&self, node: NodeId, state: &ClusterState) -> BTreeSet<Vnode> {
-        if *self == BackedUp::Never || state.plan().is_none() {
+        if *self == BackedUp::Never || state.topology().plan().is_none() {
             return BTreeSet::new();
         }
         let held = Holding::of(node, state);
@@ -39,7 +39,7 @@ impl BackedUp {
     /// Whether `node` should have a backup taken now.
     pub fn is_outdated(&self, node: NodeId, state: &ClusterState) -> bool {
         let held = Holding::of(node, state);
-        let is_seeding = state.plan().is_some_and(|plan| !plan.seeded.is_empty());
+        let is_seeding = state.topology().plan().is_some_and(|plan| !plan.seeded.is_empty());
         if is_seeding && held.slices().any(|(_, vnode)| self.predates(Phase::Learn, state, vnode)) {
             return true;
         }
@@ -59,7 +59,7 @@ impl BackedUp {
         let (BackedUp::Without(Some(before)) | BackedUp::With(before)) = self else { return false };
         let ring = state.ring();
         let is_old = |(keyspace, vnode): Slice| {
-            state.keyspace(keyspace).is_some_and(|keyspace| ring.holders_of(keyspace, vnode).is_old(node))
+            state.schema().keyspace(keyspace).is_some_and(|keyspace| ring.holders_of(keyspace, vnode).is_old(node))
         };
 
         Holding::of(node, state).slices().any(|slice| match before.has(slice) {

@@ -59,7 +59,7 @@ impl Manifest {
 /// backup does not: it is expected to hold everything.
 pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), present: &[NodeId]) -> bool {
     let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect_map();
-    let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
+    let has_copy = || state.schema().keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
     let is_automatic = [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG, ORIGIN_TAG].contains(&tag);
     scope == Scope::All && is_automatic && has_copy()
 }
@@ -67,7 +67,7 @@ pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), pr
 /// Whether the nodes that are `alive` can make only a partial backup.
 pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
     // The usual case, which every node checks every few seconds.
-    let is_steady = state.plan().is_none() && state.heirs().next().is_none();
+    let is_steady = state.topology().plan().is_none() && state.topology().heirs().next().is_none();
     let owners: BTreeSet<&NodeId> = state.ring().owners().values().flatten().collect();
     if is_steady && owners.into_iter().all(|node| alive.contains(node)) {
         return false;
@@ -75,7 +75,7 @@ pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
 
     let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect_map();
     let lacks_quorum = |keyspace: &Keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none();
-    state.keyspaces().any(|keyspace| lacks_quorum(keyspace))
+    state.schema().keyspaces().any(|keyspace| lacks_quorum(keyspace))
 }
 
 /// The start times of the backups that postpone the next scheduled one. A partial backup does so only during an outage.

@@ -78,9 +78,9 @@ pub fn replicas_to_copy(state: &ClusterState, catch_up: &CatchUp, own: NodeId) -
     let ring = state.ring();
     let mut all = Vec::new();
     let keyspaces: BTreeSet<KeyspaceId> =
-        catch_up.tables.iter().filter_map(|id| Some(state.table(*id)?.keyspace)).collect();
+        catch_up.tables.iter().filter_map(|id| Some(state.schema().table(*id)?.keyspace)).collect();
 
-    for keyspace in keyspaces.into_iter().filter_map(|id| state.keyspace(id)) {
+    for keyspace in keyspaces.into_iter().filter_map(|id| state.schema().keyspace(id)) {
         for vnode in ring.vnodes() {
             let replicas = ring.replicas_of(keyspace, vnode);
             if replicas.contains(own) {

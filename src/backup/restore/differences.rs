@@ -21,7 +21,7 @@ pub fn replication_differences(
 ) -> Vec<String> {
     let mut names_by_change: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for keyspace in keyspaces {
-        let (verb, factors) = match here.keyspace_named(&keyspace.name) {
+        let (verb, factors) = match here.schema().keyspace_named(&keyspace.name) {
             Some(existing) => ("keeps its present", Some(&existing.replication)),
             None => ("gets the", planned.iter().find(|(name, _)| *name == keyspace.name).map(|(_, factors)| factors)),
         };

@@ -121,7 +121,7 @@ impl Driver {
 
         // A cancelled restore leaves none of its tables.
         let is_done = |(restore, tables): (&Uuid, &BTreeSet<TableId>)| {
-            !self.under_way.contains_key(restore) && tables.iter().any(|table| state.table(*table).is_some())
+            !self.under_way.contains_key(restore) && tables.iter().any(|table| state.schema().table(*table).is_some())
         };
 
         // Backups that did not count a node while it caught up may have failed for lack of a quorum.

@@ -121,7 +121,7 @@ impl Hydration {
 
         let recorded = point.sources.values().flat_map(|source| &source.part.sections.token_bounds);
         let recorded = recorded.map(|(file, (first, last))| (*file, Some(tokens_between(*first, *last))));
-        let is_of_table = |file: &&StoredFile| point.state.table(file.meta.table).is_some();
+        let is_of_table = |file: &&StoredFile| point.state.schema().table(file.meta.table).is_some();
         let index_files = point.files().map(|(_, file)| file).filter(|file| !is_of_table(file));
         let open = OpenFiles::new(bucket, index_files.cloned());
         Hydration::of(loads.iter().map(remainder).collect(), recorded.collect_map(), open)

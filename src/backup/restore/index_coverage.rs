@@ -108,7 +108,7 @@ pub fn loaded_index_bytes(point: PointInTime<'_>, loads: &[TableLoad]) -> u64 {
     };
 
     let of_load = |load: &TableLoad| -> Option<f64> {
-        Some(index_hashes(point.state.table(load.source)?).map(|(_, hash)| of_index(load, hash)).sum())
+        Some(index_hashes(point.state.schema().table(load.source)?).map(|(_, hash)| of_index(load, hash)).sum())
     };
     loads.iter().filter_map(of_load).sum::<f64>() as u64
 }

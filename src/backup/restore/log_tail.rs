@@ -396,7 +396,7 @@ impl States {
 /// The keyspaces of the tables that an undo is loading in a state.
 fn under_undo(state: &ClusterState) -> impl Iterator<Item = KeyspaceId> {
     let tables = state.loads().undos().flat_map(|(_, undo)| &undo.tables);
-    tables.filter_map(move |table| Some(state.table(*table)?.keyspace))
+    tables.filter_map(move |table| Some(state.schema().table(*table)?.keyspace))
 }
 
 /// The tables that a restore is loading in a state.

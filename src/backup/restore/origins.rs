@@ -83,7 +83,7 @@ impl Loads {
     pub(super) fn observe(&mut self, state: &ClusterState) {
         for (restore, plan, ids) in running_loads(state) {
             let mut tables: BTreeMap<KeyspaceId, BTreeSet<TableId>> = BTreeMap::new();
-            for table in ids.iter().filter_map(|id| state.table(*id)) {
+            for table in ids.iter().filter_map(|id| state.schema().table(*id)) {
                 tables.entry(table.keyspace).or_default().insert(table.id);
             }
             // A slice would keep the whole state in memory.
@@ -141,7 +141,7 @@ impl Loads {
         for (restore, load) in &self.loads {
             let mut tables: BTreeMap<TableId, Vec<TokenRange>> = BTreeMap::new();
             for (keyspace, ids) in &load.tables {
-                let Some(keyspace) = state.keyspace(*keyspace) else { continue };
+                let Some(keyspace) = state.schema().keyspace(*keyspace) else { continue };
                 let tokens = self.unloaded_tokens((*restore, load), keyspace, state, coverage);
                 if !tokens.is_empty() {
                     tables.extend(ids.iter().map(|id| (*id, tokens.clone())));

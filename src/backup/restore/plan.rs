@@ -25,7 +25,7 @@ pub enum Wanted {
 impl Wanted {
     /// Whether it includes a table of `state`.
     pub fn includes(&self, table: &Table, state: &ClusterState) -> bool {
-        let is_in = |name: &str| state.keyspace(table.keyspace).is_some_and(|keyspace| keyspace.name == name);
+        let is_in = |name: &str| state.schema().keyspace(table.keyspace).is_some_and(|keyspace| keyspace.name == name);
         match self {
             _ if table.is_staged() => false,
             Wanted::All => true,
@@ -92,26 +92,28 @@ impl Selection {
         };
 
         let of_keyspace = |keyspace: &Arc<Keyspace>| -> Vec<(Arc<Keyspace>, Arc<Table>)> {
-            state.tables_in(keyspace).map(|table| (keyspace.clone(), table.clone())).collect()
+            state.schema().tables_in(keyspace).map(|table| (keyspace.clone(), table.clone())).collect()
         };
         let mut found: Vec<(Arc<Keyspace>, Arc<Table>)> = match what {
-            Wanted::All => state.keyspaces().flat_map(of_keyspace).collect(),
+            Wanted::All => state.schema().keyspaces().flat_map(of_keyspace).collect(),
             Wanted::Keyspace(name) => {
-                let keyspace = state.keyspace_named(name);
+                let keyspace = state.schema().keyspace_named(name);
                 let text = "there was no such keyspace at that time; if it was dropped, choose a time before that";
                 keyspace.map(of_keyspace).ok_or_else(|| not_found(name, "", text))?
             }
             Wanted::Table(keyspace, name) => {
                 let text = "there was no such table at that time; if it was dropped, choose a time before that";
-                let table = state.table_named(keyspace, name).ok_or_else(|| not_found(keyspace, name, text))?;
-                let keyspace = state.keyspace(table.keyspace).ok_or_else(|| not_found(keyspace, name, text))?;
+                let table =
+                    state.schema().table_named(keyspace, name).ok_or_else(|| not_found(keyspace, name, text))?;
+                let keyspace =
+                    state.schema().keyspace(table.keyspace).ok_or_else(|| not_found(keyspace, name, text))?;
                 vec![(keyspace.clone(), table.clone())]
             }
         };
 
         let keyspaces = match what {
-            Wanted::All => state.keyspaces().cloned().collect(),
-            Wanted::Keyspace(name) => state.keyspace_named(name).cloned().into_iter().collect(),
+            Wanted::All => state.schema().keyspaces().cloned().collect(),
+            Wanted::Keyspace(name) => state.schema().keyspace_named(name).cloned().into_iter().collect(),
             Wanted::Table(..) => found.iter().map(|(keyspace, _)| keyspace.clone()).collect(),
         };
 
@@ -141,7 +143,7 @@ impl Selection {
         let tables = found.iter().map(|(keyspace, table)| RestoredTable {
             keyspace: keyspace.name.clone(),
             table: Table { id: new_id(), name: name(table), ..Table::clone(table) },
-            next_column: state.next_column(table.id).map_or(0, |column| column.0),
+            next_column: state.schema().next_column(table.id).map_or(0, |column| column.0),
         });
         let sources = found.iter().map(|(keyspace, table)| (table.id, keyspace.clone(), table.name.clone()));
         let are_whole = !matches!(what, Wanted::Table(..));
@@ -174,8 +176,9 @@ impl Selection {
         here: &ClusterState,
     ) -> BTreeMap<String, InertOptions> {
         let mut all = BTreeMap::new();
-        for keyspace in self.keyspaces.iter().filter(|keyspace| here.keyspace_named(&keyspace.name).is_none()) {
-            let Some(options) = source.keyspace_options(keyspace.id) else { continue };
+        for keyspace in self.keyspaces.iter().filter(|keyspace| here.schema().keyspace_named(&keyspace.name).is_none())
+        {
+            let Some(options) = source.schema().keyspace_options(keyspace.id) else { continue };
             let Some((_, factors)) = planned.iter_mut().find(|(name, _)| *name == keyspace.name) else { continue };
             let mut asked = keyspace.replication.clone();
             asked.extend(source.unmet_factors(keyspace));
@@ -212,14 +215,17 @@ impl Selection {
         }
 
         if self.are_whole {
-            let of_keyspaces =
-                state.types().filter(|known| self.keyspaces.iter().any(|keyspace| keyspace.name == known.keyspace));
+            let of_keyspaces = state
+                .schema()
+                .types()
+                .filter(|known| self.keyspaces.iter().any(|keyspace| keyspace.name == known.keyspace));
             let names = |known: &Arc<UserType>| (known.keyspace.clone(), known.name.clone());
-            let taken: BTreeSet<_> = here.types().map(names).collect();
+            let taken: BTreeSet<_> = here.schema().types().map(names).collect();
             named.extend(of_keyspaces.map(names).filter(|name| !taken.contains(name)));
         }
 
-        let types = state.types().filter(|known| named.contains(&(known.keyspace.clone(), known.name.clone())));
+        let types =
+            state.schema().types().filter(|known| named.contains(&(known.keyspace.clone(), known.name.clone())));
         types.map(|known| UserType::clone(known)).collect()
     }
 }
@@ -285,7 +291,7 @@ mod tests {
         let entry = Entry::CreateKeyspace { keyspace, inert };
         let (source, verdict) = apply(&cluster("us", &["a"]), Epoch { generation: 0, index: 9 }, &entry);
         verdict.unwrap();
-        let keyspaces = source.keyspaces().cloned().collect();
+        let keyspaces = source.schema().keyspaces().cloned().collect();
         let selection = Selection { keyspaces, ..Selection::of_sources(Vec::new()) };
 
         // The factor in `eu`, and the one that is still asked for.

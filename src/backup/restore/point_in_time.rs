@@ -130,7 +130,7 @@ impl<'a> PointInTime<'a> {
     /// Refuses a table that cannot be read at this time: its keyspace lacks a quorum, or a restore was loading it after
     /// the backup began. Restored data is in no log.
     pub fn check_whole(&self, table: TableId) -> Result<(), IncompleteTable> {
-        let known = self.state.table(table);
+        let known = self.state.schema().table(table);
         let name = || known.map_or_else(|| table.to_string(), |table| table.name.clone());
         if known.is_some_and(|table| !self.reaches(table.keyspace)) {
             Err(IncompleteTable::Unreached { name: name() })
@@ -143,7 +143,7 @@ impl<'a> PointInTime<'a> {
 
     /// Like `check_whole`, for a caller that also reads the table's origins.
     pub fn check_restorable(&self, table: TableId) -> Result<(), IncompleteTable> {
-        let is_reached = self.state.table(table).is_none_or(|table| self.reaches(table.keyspace));
+        let is_reached = self.state.schema().table(table).is_none_or(|table| self.reaches(table.keyspace));
         if is_reached && self.findings.loads.recoverable.contains(&table) { Ok(()) } else { self.check_whole(table) }
     }
 
@@ -207,7 +207,7 @@ impl<'a> PointInTime<'a> {
     /// A borrowed copy is never read alone: it may list the ID of a mutation that it got as repair data, which its
     /// supplier's purge watermark excludes. A replica with the odd value of a conflict is the last choice.
     pub fn copies(&self, slice: Slice) -> Vec<NodeId> {
-        let Some(keyspace) = self.state.keyspace(slice.0) else { return Vec::new() };
+        let Some(keyspace) = self.state.schema().keyspace(slice.0) else { return Vec::new() };
         let replicas = self.findings.coverage.replicas(self.state, keyspace, slice.1);
         let has_log = |node: &NodeId| !self.findings.files_only.contains(node);
         let copy = |(node, is_copy): &(NodeId, bool)| self.sources.get(node).filter(|_| *is_copy && has_log(node));
@@ -224,8 +224,11 @@ impl<'a> PointInTime<'a> {
         });
 
         let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
-        let mut suspended =
-            self.state.suspensions().suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let mut suspended = self
+            .state
+            .suspensions()
+            .suspended_tables()
+            .filter_map(|suspended| self.state.schema().table(suspended.table));
         let is_suspended = suspended.any(|table| table.keyspace == slice.0) || self.findings.undone.contains(&slice.0);
         let nodes: Vec<NodeId> = sets.iter().map(|(node, _)| *node).collect();
         if self.findings.loads.differ(slice.0, &nodes) {

@@ -165,8 +165,10 @@ impl Reached {
         let state = &self.state;
         let ids =
             self.loading.difference(&self.loads.recoverable).filter(|id| self.scope.covers(Scope::Table(**id), state));
-        let tables = ids.filter_map(|id| state.table(*id)).filter(|table| !table.is_staged());
-        tables.filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))).collect()
+        let tables = ids.filter_map(|id| state.schema().table(*id)).filter(|table| !table.is_staged());
+        tables
+            .filter_map(|table| Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name)))
+            .collect()
     }
 
     /// The latest time that every required quorum reaches; at least the cut.
@@ -186,7 +188,7 @@ impl Reached {
     /// Whether the logs record a DROP KEYSPACE, without which there is no need to [step back](Reached::step_back).
     pub fn has_dropped_keyspace(&self) -> bool {
         let at_backup = ClusterState::decode(self.manifest.state.clone());
-        !at_backup.is_ok_and(|state| state.dropped_keyspaces() == self.state.dropped_keyspaces())
+        !at_backup.is_ok_and(|state| state.schema().dropped_keyspaces() == self.state.schema().dropped_keyspaces())
     }
 
     /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.

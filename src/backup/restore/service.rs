@@ -251,14 +251,14 @@ impl Service<'_> {
             Some((_, _, new)) if table == new => return None,
             _ => table,
         };
-        self.begun.table_named(keyspace, name).map(|_| name.to_owned())
+        self.begun.schema().table_named(keyspace, name).map(|_| name.to_owned())
     }
 
     /// The scope that a grant of the backup has here, if its object exists.
     fn scope(&self, scope: &Scope) -> Option<Scope> {
         match scope {
             Scope::Everything | Scope::Bucket(_) => Some(scope.clone()),
-            Scope::Keyspace(name) => self.begun.keyspace_named(name).map(|_| scope.clone()),
+            Scope::Keyspace(name) => self.begun.schema().keyspace_named(name).map(|_| scope.clone()),
             Scope::Table(keyspace, table) => Some(Scope::Table(keyspace.clone(), self.table(keyspace, table)?)),
         }
     }
@@ -267,8 +267,8 @@ impl Service<'_> {
     fn is_created(&self, scope: &Scope) -> bool {
         match scope {
             Scope::Everything | Scope::Bucket(_) => false,
-            Scope::Keyspace(name) => self.here.keyspace_named(name).is_none(),
-            Scope::Table(keyspace, table) => self.here.table_named(keyspace, table).is_none(),
+            Scope::Keyspace(name) => self.here.schema().keyspace_named(name).is_none(),
+            Scope::Table(keyspace, table) => self.here.schema().table_named(keyspace, table).is_none(),
         }
     }
 }

@@ -50,8 +50,8 @@ impl Owned {
 
         let mut vnodes = Vec::with_capacity(tables.len());
         for (_, id) in tables {
-            let table = state.table(*id).ok_or(OwnedError::UnknownTable(*id))?;
-            let keyspace = state.keyspace(table.keyspace).ok_or(OwnedError::UnknownKeyspace(*id))?;
+            let table = state.schema().table(*id).ok_or(OwnedError::UnknownTable(*id))?;
+            let keyspace = state.schema().keyspace(table.keyspace).ok_or(OwnedError::UnknownKeyspace(*id))?;
             let all = (0..bits.count()).map(Vnode);
             vnodes.push(all.filter(|vnode| ring.is_replica(keyspace, *vnode, node)).collect());
         }
@@ -63,12 +63,12 @@ impl Owned {
         let by_keyspace = tables
             .iter()
             .zip(&self.vnodes)
-            .filter_map(|((source, _), vnodes)| Some((state.table(*source)?.keyspace, vnodes)));
+            .filter_map(|((source, _), vnodes)| Some((state.schema().table(*source)?.keyspace, vnodes)));
 
         let mut nodes = BTreeSet::new();
         let coverage = Coverage::default();
         for (keyspace, vnodes) in by_keyspace.collect::<BTreeSet<_>>() {
-            let Some(keyspace) = state.keyspace(keyspace) else { continue };
+            let Some(keyspace) = state.schema().keyspace(keyspace) else { continue };
             for vnode in vnodes.iter().flat_map(|vnode| vnodes_in(state.ring().vnode_bits(), self.bits.range(*vnode))) {
                 nodes.extend(coverage.replicas(state, keyspace, vnode).into_iter().map(|(node, _)| node));
             }
@@ -126,7 +126,8 @@ impl Facts {
 
         // The sources may be only some of the nodes, so the vnodes of which they are replicas stand for all.
         let ring = point.state.ring();
-        let keyspace = point.state.table(table).and_then(|table| point.state.keyspace(table.keyspace));
+        let keyspace =
+            point.state.schema().table(table).and_then(|table| point.state.schema().keyspace(table.keyspace));
         let held = |vnode: Vnode| {
             let Some(keyspace) = keyspace else { return 1 };
             let replicas = ring.replicas_of(keyspace, vnode);
@@ -179,7 +180,7 @@ impl TableLoad {
     ) -> Result<Vec<TableLoad>, TableId> {
         let mut by_keyspace = BTreeMap::new();
         let load = |(&(source, table), vnodes): (&(TableId, TableId), &Vec<Vnode>)| {
-            let keyspace = point.state.table(source).ok_or(source)?.keyspace;
+            let keyspace = point.state.schema().table(source).ok_or(source)?.keyspace;
             let chosen = by_keyspace.entry(keyspace).or_insert_with(|| TableCopies::new(point, (keyspace, source)));
             let copies = chosen.for_table(point, source);
             Ok(TableLoad {

@@ -105,7 +105,7 @@ impl UndoPlan {
         let mut counter_tables = Vec::new();
         for old in std::mem::take(&mut restore.tables) {
             let name = format!("{}.{}", old.keyspace, old.table.name);
-            let Some(live) = here.table_named(&old.keyspace, &old.table.name) else {
+            let Some(live) = here.schema().table_named(&old.keyspace, &old.table.name) else {
                 restore.tables.push(old);
                 continue;
             };
@@ -168,7 +168,7 @@ impl UndoPlan {
         let created = &self.begun.restore.tables;
         let returns = |keyspace: &str, table: &str| {
             let is_created = created.iter().any(|it| it.keyspace == keyspace && it.table.name == table);
-            removal.concerns((keyspace, table)) && (is_created || here.table_named(keyspace, table).is_some())
+            removal.concerns((keyspace, table)) && (is_created || here.schema().table_named(keyspace, table).is_some())
         };
         let was_removed = |grant: &Permit| match &grant.scope {
             Scope::Keyspace(name) => removal.table.is_empty() && *name == removal.keyspace,
@@ -231,7 +231,7 @@ impl UndoPlan {
             removal.at < watermark && since.saturating_add(lateness_us) < watermark.0
         };
 
-        let tables = self.begun.merges.keys().filter_map(|id| here.table(*id));
+        let tables = self.begun.merges.keys().filter_map(|id| here.schema().table(*id));
         let purged = tables.filter(|table| may_have_purged(table));
         let mut names: Vec<String> = purged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect();
 
@@ -245,7 +245,7 @@ impl UndoPlan {
     /// Whether [`UndoPlan::purged_tables`] depends on the logs.
     pub fn needs_logs(&self, removal: &Removal, here: &ClusterState, now: Stamp, purge_after_us: i64) -> bool {
         let purged = self.purged_tables(removal, here, now, purge_after_us);
-        let mut merged = self.begun.merges.keys().filter_map(|id| here.table(*id));
+        let mut merged = self.begun.merges.keys().filter_map(|id| here.schema().table(*id));
         let is_undecided = merged.any(|table| !purged.contains(&format!("{}.{}", removal.keyspace, table.name)));
 
         let may_be_removed_again = !self.removed_again.is_empty() || !self.in_gap.is_empty();
@@ -280,7 +280,8 @@ impl UndoPlan {
     /// Records and warns of the later removals of its tables that have not been undone. Call it before
     /// [`UndoPlan::take_created_tables`].
     pub fn find_later_removals(&mut self, removal: &Removal, aftermath: &Aftermath<'_>, here: &ClusterState) {
-        let merged = self.begun.merges.keys().filter_map(|id| here.table(*id)).map(|it| (&it.name, Some(it.id)));
+        let merged =
+            self.begun.merges.keys().filter_map(|id| here.schema().table(*id)).map(|it| (&it.name, Some(it.id)));
         // Old counts are never merged with later ones, so the order of their undos does not matter.
         let created = self.begun.restore.tables.iter().filter(|it| !has_counters(it)).map(|it| (&it.table.name, None));
         for (table, live) in merged.chain(created) {
@@ -310,7 +311,7 @@ impl UndoPlan {
         here: &ClusterState,
     ) -> Vec<String> {
         let mut names = Vec::new();
-        for table in self.begun.merges.keys().filter_map(|id| here.table(*id)) {
+        for table in self.begun.merges.keys().filter_map(|id| here.schema().table(*id)) {
             let name = format!("{}.{}", removal.keyspace, table.name);
             let Some(at) = aftermath.partition_rewind(&table.name) else { continue };
 
@@ -343,15 +344,16 @@ fn match_columns(
     live: &Table,
     here: &ClusterState,
 ) -> Result<(ColumnMatch, Option<Adaptation>), MergeError> {
-    let removed = before.table_named(&old.keyspace, &old.table.name).map_or(&old.table, |table| &**table);
+    let removed = before.schema().table_named(&old.keyspace, &old.table.name).map_or(&old.table, |table| &**table);
     let matched = here
         .match_columns(live, removed, before)
         .map_err(|difference| MergeError::Incompatible { table: name.to_owned(), difference })?;
-    let next_column = here.next_column(live.id).map_or(0, |column| column.0);
+    let next_column = here.schema().next_column(live.id).map_or(0, |column| column.0);
     // A column is known if the live table has or had its name. If it had neither that nor the ID, the column was not
     // dropped on purpose.
-    let is_known =
-        |name: &str| live.column(name).is_some() || here.dropped_columns(live).iter().any(|it| it.name == name);
+    let is_known = |name: &str| {
+        live.column(name).is_some() || here.schema().dropped_columns(live).iter().any(|it| it.name == name)
+    };
     if let Some(lost) = old.table.columns.iter().find(|it| it.id.0 >= next_column && !is_known(&it.name)) {
         return Err(MergeError::MissingColumn { table: name.to_owned(), column: definition(lost) });
     }

@@ -44,7 +44,7 @@ impl Reached {
 
         let mut coverage = self.coverage.clone();
         coverage.observe(begun);
-        for keyspace in begun.keyspaces() {
+        for keyspace in begun.schema().keyspaces() {
             let is_judged = self.scope == Scope::All || rewind.tables.iter().any(|table| table.keyspace == keyspace.id);
             let reach = || KeyspaceReach::covered(begun, keyspace, &closed, &coverage);
             if is_judged && reach().required(&self.required).any(|reach| reach.is_none()) {
@@ -65,7 +65,7 @@ impl Reached {
         let latest = self.latest();
         for RewoundTable { keyspace_name, name, old, .. } in &rewind.tables {
             let loaded_at = unprotected.iter().find(|(table, _)| table == old).map(|(_, at)| *at);
-            let is_loaded_since = match self.state.table(*old) {
+            let is_loaded_since = match self.state.schema().table(*old) {
                 // The logs will record every load, and the undo follows it to its origin.
                 _ if self.loads.are_tracked() => self.loading.contains(old) && !self.loads.recoverable.contains(old),
                 Some(_) => self.loading.contains(old) || loaded_at.is_some_and(|at| at >= latest),

@@ -10,15 +10,19 @@ use trefoil_model::{CreateIndex, DdlStatement, IndexKind, InertOptions, InertVal
 /// Checks a statement, unless it creates what exists already and so changes nothing.
 pub(super) fn check(statement: &Statement, state: &ClusterState) -> Result<(), Refusal> {
     let (keyspace, name) = statement.subject();
-    let table = state.table_named(keyspace, name);
+    let table = state.schema().table_named(keyspace, name);
 
     let unmet = match statement {
-        Statement::CreateKeyspace { inert, .. } if state.keyspace_named(keyspace).is_none() => unmet(inert, false),
+        Statement::CreateKeyspace { inert, .. } if state.schema().keyspace_named(keyspace).is_none() => {
+            unmet(inert, false)
+        }
         Statement::AlterKeyspace { inert, .. } => unmet(inert, false),
         Statement::Plain(DdlStatement::CreateTable(create)) if table.is_none() => unmet(&create.options.inert, false),
         Statement::AlterTable { inert, .. } => unmet(inert, table.is_some_and(|it| it.options.changes_kept_s() > 0)),
         Statement::View(change) => match &change.action {
-            ViewAction::Create { view, .. } if state.view_named(keyspace, name).is_none() => unmet(&view.inert, false),
+            ViewAction::Create { view, .. } if state.schema().view_named(keyspace, name).is_none() => {
+                unmet(&view.inert, false)
+            }
             ViewAction::Alter { inert, .. } => unmet(inert, false),
             _ => None,
         },
@@ -54,7 +58,7 @@ fn unmet(options: &InertOptions, had_stream: bool) -> Option<String> {
 
 /// Explains a new storage-attached index on a vector that cannot be searched.
 fn useless_index(state: &ClusterState, index: &CreateIndex) -> Option<String> {
-    let table = state.table_named(&index.keyspace, &index.table)?;
+    let table = state.schema().table_named(&index.keyspace, &index.table)?;
     let column = table.column(&index.column)?;
     let is_useless = index.kind == IndexKind::StorageAttached
         && matches!(&column.ty, Type::Vector { element, .. } if **element != Type::Float)

@@ -110,7 +110,7 @@ impl Run<'_> {
     /// Creates a keyspace whose own statement has failed, so that its tables can still be checked.
     fn stand_in_for_keyspace(&mut self, name: &str) {
         let state = &self.found.state;
-        if state.keyspace_named(name).is_none() && self.has_failed(name, "") {
+        if state.schema().keyspace_named(name).is_none() && self.has_failed(name, "") {
             let keyspace = CreateKeyspace { name: name.to_owned(), replication: BTreeMap::new(), if_not_exists: true };
             self.found.state = apply(state, state.epoch(), &Entry::from(keyspace)).0;
         }

@@ -33,12 +33,12 @@ impl RemovalFence {
 
     /// The keyspace of such a statement, even if its table is gone: it may be the retry of an unconfirmed removal.
     pub fn keyspace_of(statement: &Statement, state: &ClusterState) -> Option<KeyspaceId> {
-        state.keyspace_named(statement.subject().0).map(|keyspace| keyspace.id)
+        state.schema().keyspace_named(statement.subject().0).map(|keyspace| keyspace.id)
     }
 
     /// Adds the quorums of a keyspace. Until a move is done, every write needs a quorum of the old replicas.
     pub fn cover(&mut self, state: &ClusterState, keyspace: KeyspaceId) {
-        if let Some(keyspace) = state.keyspace(keyspace) {
+        if let Some(keyspace) = state.schema().keyspace(keyspace) {
             self.cover_replicas(state, keyspace);
         }
     }

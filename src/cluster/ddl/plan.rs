@@ -150,7 +150,9 @@ fn create_keyspace(
     if_not_exists: bool,
 ) -> Result<Plan, Refusal> {
     let Resolved { factors, unmet, notice } = match resolver.resolve(replication) {
-        Err(_) if if_not_exists && state.keyspace_named(resolver.keyspace).is_some() => return Ok(Plan::default()),
+        Err(_) if if_not_exists && state.schema().keyspace_named(resolver.keyspace).is_some() => {
+            return Ok(Plan::default());
+        }
         resolved => resolved?,
     };
 
@@ -171,7 +173,7 @@ fn alter_keyspace(
     id: TableId,
 ) -> Result<Plan, Refusal> {
     let name = resolver.keyspace.to_owned();
-    let Some(keyspace) = state.keyspace_named(&name) else {
+    let Some(keyspace) = state.schema().keyspace_named(&name) else {
         let unknown = Refusal::new(Reason::UnknownKeyspace, format!("keyspace {name}"), "no such keyspace");
         return if if_exists { Ok(Plan::default()) } else { Err(unknown) };
     };
@@ -181,12 +183,12 @@ fn alter_keyspace(
     if let Some(replication) = replication {
         let Resolved { factors, unmet, notice: translation } = resolver.resolve(replication)?;
         notice = translation;
-        if unmet != state.keyspace_options(keyspace.id).map(asked_factors).unwrap_or_default() {
+        if unmet != state.schema().keyspace_options(keyspace.id).map(asked_factors).unwrap_or_default() {
             store_asked(&mut inert, &unmet);
         }
 
         let is_simple = matches!(replication, Replication::Simple(Some(_)));
-        if !is_simple && state.keyspace_options(keyspace.id).is_some_and(has_simple_strategy) {
+        if !is_simple && state.schema().keyspace_options(keyspace.id).is_some_and(has_simple_strategy) {
             inert.insert(STRATEGY.to_owned(), InertValue::Scalar("NetworkTopologyStrategy".to_owned()));
         }
 
@@ -208,7 +210,7 @@ fn change_replication(
     TableId(id): TableId,
 ) -> Result<RingPlan, Refusal> {
     let subject = format!("ALTER KEYSPACE {} (changing the replication)", keyspace.name);
-    state.no_plan(&subject)?;
+    state.topology().no_plan(&subject)?;
 
     let goal = Goal { replication: [(keyspace.id, factors)].into(), ..Goal::default() };
     let proposal = topology::plan(state, &goal, &Observations::new(), &Limits::default())?;
@@ -225,7 +227,7 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
         return Plan { notice: Some(notice), ..Plan::default() };
     }
 
-    if conditional && let Some(table) = state.table_named(&alter.keyspace, &alter.name) {
+    if conditional && let Some(table) = state.schema().table_named(&alter.keyspace, &alter.name) {
         alter.add.retain(|column| table.column(&column.name).is_none());
         alter.drop.retain(|name| table.column(name).is_some());
         alter.rename.retain(|(old, _)| table.column(old).is_some());
@@ -240,7 +242,7 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
 fn set_lateness(state: &ClusterState, alter: &mut AlterTable, grace_s: u32) -> Option<String> {
     let lateness_s = grace_s.max(GRACE_LATENESS_MIN_S);
     alter.set.lateness_s = Some(lateness_s);
-    let present = state.table_named(&alter.keyspace, &alter.name)?.options.timestamps;
+    let present = state.schema().table_named(&alter.keyspace, &alter.name)?.options.timestamps;
     let effect = format!("gc_grace_seconds sets the lateness of {}.{} to {lateness_s} s", alter.keyspace, alter.name);
     match alter.set.timestamps.unwrap_or(present) {
         Timestamps::Bounded => Some(format!("{effect}; older writes are refused unless timestamps = 'any'")),
@@ -250,13 +252,13 @@ fn set_lateness(state: &ClusterState, alter: &mut AlterTable, grace_s: u32) -> O
 
 /// ScyllaDB creates a table's CDC log implicitly, and describes it as an ALTER TABLE.
 fn sets_options_of_cdc_log(state: &ClusterState, alter: &AlterTable) -> bool {
-    let exists = |name: &str| state.table_named(&alter.keyspace, name).is_some();
+    let exists = |name: &str| state.schema().table_named(&alter.keyspace, name).is_some();
     let is_log = alter.name.strip_suffix("_scylla_cdc_log").is_some_and(exists) && !exists(&alter.name);
     is_log && alter.add.is_empty() && alter.drop.is_empty() && alter.rename.is_empty()
 }
 
 fn alter_type(state: &ClusterState, mut alter: AlterType, if_exists: bool, conditional: bool) -> Plan {
-    match state.types().find(|known| known.keyspace == alter.keyspace && known.name == alter.name) {
+    match state.schema().types().find(|known| known.keyspace == alter.keyspace && known.name == alter.name) {
         None if if_exists => return Plan::default(),
         Some(known) if conditional => {
             alter.add.retain(|field| known.position(&field.name).is_none());
@@ -280,7 +282,7 @@ fn freeze_collections(fields: &mut [Field]) -> Option<String> {
 }
 
 fn check_local_index(state: &ClusterState, index: &CreateIndex, listed: &[String]) -> Result<(), Refusal> {
-    let Some(table) = state.table_named(&index.keyspace, &index.table) else { return Ok(()) };
+    let Some(table) = state.schema().table_named(&index.keyspace, &index.table) else { return Ok(()) };
     let key: Vec<&str> = table.partition_key().map(|column| column.name.as_str()).collect();
     if listed.is_empty() || key == listed {
         return Ok(());

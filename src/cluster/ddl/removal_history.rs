@@ -44,7 +44,7 @@ impl RemovalHistory {
         }
 
         let before = self.latest.replace(state.clone()).unwrap_or_else(|| state.clone());
-        for keyspace in before.keyspaces().filter(|keyspace| state.is_keyspace_dropped(keyspace.id)) {
+        for keyspace in before.schema().keyspaces().filter(|keyspace| state.schema().is_keyspace_dropped(keyspace.id)) {
             let mut fence = RemovalFence::default();
             fence.cover_replicas(&before, keyspace);
             if self.drops.len() == DROPS_MAX {
@@ -53,7 +53,7 @@ impl RemovalHistory {
             self.drops.push_back(DroppedKeyspace { name: keyspace.name.clone(), epoch, fence });
         }
 
-        let unknown_drops = state.dropped_keyspaces().saturating_sub(self.drops.len());
+        let unknown_drops = state.schema().dropped_keyspaces().saturating_sub(self.drops.len());
         if unknown_drops > self.unknown_drops {
             self.unknown_drops = unknown_drops;
             self.unknown_through = epoch;
@@ -68,7 +68,7 @@ impl RemovalHistory {
     /// Adds the quorums that may still serve a dropped keyspace of this name to `fence`.
     pub fn cover_dropped(&self, fence: &mut RemovalFence, name: &str, has_applied: impl Fn(NodeId, Epoch) -> bool) {
         let Some(state) = &self.latest else { return };
-        let mut is_known = state.keyspace_named(name).is_some();
+        let mut is_known = state.schema().keyspace_named(name).is_some();
         for dropped in self.drops.iter().filter(|dropped| dropped.name == name) {
             is_known = true;
             if !dropped.fence.gap(|node| has_applied(node, dropped.epoch)).is_empty() {

@@ -49,7 +49,7 @@ fn cluster() -> ClusterState {
 fn run_with(state: &ClusterState, text: &str, settings: &Settings) -> DryRun {
     let regions = RegionMap::from([("dc1".into(), "local".into()), ("dc2".into(), "local".into())]);
     let mut ids = (1..).map(|id| TableId(Uuid::from_u128(id)));
-    let new_id = || ids.find(|id| state.table(*id).is_none() && !state.is_dropped(*id)).unwrap();
+    let new_id = || ids.find(|id| state.schema().table(*id).is_none() && !state.is_dropped(*id)).unwrap();
     let guard = |entry: &Entry, _: &ClusterState| {
         assert_eq!(Entry::decode(entry.encode().into()).unwrap(), *entry);
         Ok(())
@@ -76,19 +76,19 @@ fn assert_refused(state: &ClusterState, text: &str, words: &str) {
 }
 
 fn shown(state: &ClusterState) -> String {
-    let mut keyspaces: Vec<_> = state.keyspaces().collect();
+    let mut keyspaces: Vec<_> = state.schema().keyspaces().collect();
     keyspaces.sort_by_key(|keyspace| &keyspace.name);
     let texts = keyspaces.into_iter().map(|keyspace| {
-        let inert = state.keyspace_options(keyspace.id).cloned().unwrap_or_default();
-        let types = state.types().filter(|known| known.keyspace == keyspace.name).map(|known| &**known);
-        describe(keyspace, &inert, types, state.tables_in(keyspace).map(|table| &**table))
+        let inert = state.schema().keyspace_options(keyspace.id).cloned().unwrap_or_default();
+        let types = state.schema().types().filter(|known| known.keyspace == keyspace.name).map(|known| &**known);
+        describe(keyspace, &inert, types, state.schema().tables_in(keyspace).map(|table| &**table))
     });
     texts.collect()
 }
 
 fn table<'a>(state: &'a ClusterState, name: &str) -> &'a Table {
     let (keyspace, name) = name.split_once('.').unwrap();
-    state.table_named(keyspace, name).unwrap()
+    state.schema().table_named(keyspace, name).unwrap()
 }
 
 #[test]
@@ -229,10 +229,10 @@ fn a_restore_keeps_options_and_renames_an_index_whose_name_is_taken() {
     let restore = |name: &str| {
         let copy = Table { id: TableId(Uuid::max()), name: name.into(), ..table(&source, "k.t").clone() };
         let tables = vec![RestoredTable { keyspace: "k".into(), table: copy, next_column: 9 }];
-        let types = source.types().map(|known| (**known).clone()).collect();
+        let types = source.schema().types().map(|known| (**known).clone()).collect();
         let keyspaces = vec![("k".into(), BTreeMap::new())];
         let begun = RestoreBegun { restore: Uuid::max(), plan: Default::default(), keyspaces, types, tables };
-        let inert = source.keyspace_options(source.keyspace_named("k").unwrap().id).unwrap().clone();
+        let inert = source.schema().keyspace_options(source.schema().keyspace_named("k").unwrap().id).unwrap().clone();
         Entry::RestoreBegun { begun, keyspace_options: [("k".into(), inert)].into() }
     };
     let beside = shown(&apply(&source, source.epoch(), &restore("copy")).0);
@@ -346,7 +346,7 @@ fn only_vector_indexes_that_are_created_at_level_4_have_codes() {
     let plain = "CREATE INDEX IF NOT EXISTS ON k.t (e) USING 'sai'";
     let with = |search: &str| format!("{plain} WITH OPTIONS = {{'search': '{search}'}}");
     let has_codes = |state: &ClusterState| {
-        let table = state.table_named("k", "t").unwrap();
+        let table = state.schema().table_named("k", "t").unwrap();
         table.options.indexes.iter().any(|index| index.has_codes(table))
     };
     let setup = "CREATE KEYSPACE k; CREATE TABLE k.t (p int PRIMARY KEY, n int, e vector<float, 2>)";
@@ -409,9 +409,9 @@ fn alter_keyspace_starts_one_plan_and_drops_no_region_by_omission() {
     let text = alter("k", "'eu': 1, 'us': 0");
     let run = applied(&state, &format!("{text} AND durable_writes = true; {text}"));
     assert_eq!(run.changes, [true, false]);
-    let keyspace = run.state.keyspace_named("k").unwrap();
+    let keyspace = run.state.schema().keyspace_named("k").unwrap();
     assert_eq!(*run.state.ring().target_replication(keyspace), BTreeMap::from([("eu".into(), 1)]));
-    assert!(keyspace.replication.is_empty() && run.state.keyspace_options(keyspace.id).is_some());
+    assert!(keyspace.replication.is_empty() && run.state.schema().keyspace_options(keyspace.id).is_some());
     assert_refused(&run.state, &alter("l", "'eu': 1, 'us': 1"), "a plan is running");
 }
 
@@ -433,7 +433,7 @@ fn old_entries_with_decimal_keys_or_quoted_type_names_apply_only_from_level_3() 
     let restore = |from: &ClusterState, name: &str| {
         let copy = Table { id: TableId(Uuid::max()), name: "copy".into(), ..table(from, name).clone() };
         let tables = vec![RestoredTable { keyspace: "k".into(), table: copy, next_column: 9 }];
-        let types = from.types().map(|known| (**known).clone()).collect();
+        let types = from.schema().types().map(|known| (**known).clone()).collect();
         let keyspaces = vec![("k".into(), BTreeMap::new())];
         Entry::from(RestoreBegun { restore: Uuid::max(), plan: Default::default(), keyspaces, types, tables })
     };
@@ -466,7 +466,7 @@ fn classes_are_stored_on_request() {
         assert_eq!(problems, []);
         let table = table(&state, "k.t");
         assert_eq!(
-            [state.keyspace_options(table.keyspace).is_some(), !table.options.inert.is_empty()],
+            [state.schema().keyspace_options(table.keyspace).is_some(), !table.options.inert.is_empty()],
             [keeps_classes; 2]
         );
     }

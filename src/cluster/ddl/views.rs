@@ -9,15 +9,16 @@ use trefoil_model::{NodeId, ViewAction, ViewChange, ViewCondition};
 /// The entry to propose. Dropping a view that does not exist needs none.
 pub(super) fn entry(state: &ClusterState, change: &ViewChange) -> Option<Entry> {
     let is_create = matches!(change.action, ViewAction::Create { .. });
-    let is_needed = is_create || !change.is_conditional || state.view_named(&change.keyspace, change.name()).is_some();
+    let is_needed =
+        is_create || !change.is_conditional || state.schema().view_named(&change.keyspace, change.name()).is_some();
     is_needed.then(|| Entry::View(Box::new(change.clone())))
 }
 
 /// The warning about a new view whose lookups ask more than one set of replicas.
 pub(super) fn notice(state: &ClusterState, change: &ViewChange) -> Option<String> {
     let ViewAction::Create { table, view, .. } = &change.action else { return None };
-    let base = state.table_named(&change.keyspace, table).filter(|base| !view.is_local(base))?;
-    let keyspace = state.keyspace(base.keyspace)?;
+    let base = state.schema().table_named(&change.keyspace, table).filter(|base| !view.is_local(base))?;
+    let keyspace = state.schema().keyspace(base.keyspace)?;
     let ring = state.ring();
     let replicas = |vnode| ring.replicas_of(keyspace, vnode).nodes.iter().map(|replica| replica.node).collect();
     let sets: BTreeSet<BTreeSet<NodeId>> = ring.vnodes().map(replicas).collect();
@@ -43,7 +44,8 @@ pub(super) fn check_casts(state: &ClusterState, keyspace: &str, name: &str) -> R
             .any(|it| it[0].is_any("( < , .") && it[1].name().as_deref() == Some(name) && it[2].is_any(") > ,"))
     };
 
-    let tables = state.keyspace_named(keyspace).into_iter().flat_map(|keyspace| state.tables_in(keyspace));
+    let tables =
+        state.schema().keyspace_named(keyspace).into_iter().flat_map(|keyspace| state.schema().tables_in(keyspace));
     let mut views = tables.flat_map(|table| &table.options.views);
     let Some(view) = views.find(|view| view.conditions.iter().any(names_type)) else { return Ok(()) };
     let explanation = format!("the WHERE clause of view {keyspace}.{} names it; drop the view first", view.name);

@@ -46,8 +46,8 @@ impl Outlook {
     pub fn of(state: &ClusterState, own: NodeId, id: TableId) -> Result<Outlook, FeedError> {
         // The caller has just resolved the table's name, and a retry finds out what has become of it.
         let replaced = || FeedError::Unavailable("the table was just dropped or truncated; try again".to_owned());
-        let table = state.table(id).ok_or_else(replaced)?;
-        let keyspace = state.keyspace(table.keyspace).ok_or_else(replaced)?;
+        let table = state.schema().table(id).ok_or_else(replaced)?;
+        let keyspace = state.schema().keyspace(table.keyspace).ok_or_else(replaced)?;
         let Some(stream) = state.change_stream(id).cloned() else {
             let name = format!("{}.{}", keyspace.name, table.name);
             let advice = format!("turn it on with `ALTER TABLE {name} WITH changes_kept_s = 86400`");
@@ -86,7 +86,7 @@ impl Outlook {
     /// The stream of the same table in a later state, in which the table may have another ID.
     pub fn in_state(&self, state: &ClusterState, own: NodeId) -> Result<Outlook, FeedError> {
         let dropped = || FeedError::Dropped(format!("table {} was dropped", self.name()));
-        let table = state.table_named(&self.keyspace_name, &self.table_name).ok_or_else(dropped)?;
+        let table = state.schema().table_named(&self.keyspace_name, &self.table_name).ok_or_else(dropped)?;
 
         let next = Outlook::of(state, own, table.id)?;
         if next.stream.lineage == self.stream.lineage { Ok(next) } else { Err(dropped()) }

@@ -34,7 +34,7 @@ impl BatchHold {
 
         let mut held = BTreeSet::new();
         if Some(now) <= self.until {
-            held.extend(state.keyspaces().map(|keyspace| keyspace.id));
+            held.extend(state.schema().keyspaces().map(|keyspace| keyspace.id));
         }
         held
     }
@@ -47,7 +47,9 @@ impl BatchHold {
         }
 
         let mut layouts = BTreeSet::new();
-        for keyspace in state.keyspaces().filter(|keyspace| state.tables_in(keyspace).next().is_some()) {
+        for keyspace in
+            state.schema().keyspaces().filter(|keyspace| state.schema().tables_in(keyspace).next().is_some())
+        {
             if !layouts.insert((&keyspace.replication, ring.target_replication(keyspace))) {
                 continue;
             }

@@ -19,8 +19,8 @@ impl Confirmation {
     /// The entry that node `own` should propose, if any. It serves by `state`, `now` is at or after every HLC timestamp
     /// that it has issued or seen, and `closed` is its closed timestamp.
     pub fn due(&mut self, own: NodeId, state: &ClusterState, now: Stamp, closed: Stamp) -> Option<Entry> {
-        if self.served.is_none_or(|(epoch, _)| !state.awaits_confirmation(own, epoch)) {
-            self.served = state.awaits_confirmation(own, state.epoch()).then_some((state.epoch(), now));
+        if self.served.is_none_or(|(epoch, _)| !state.purge_rules().awaits_confirmation(own, epoch)) {
+            self.served = state.purge_rules().awaits_confirmation(own, state.epoch()).then_some((state.epoch(), now));
         }
         let (epoch, since) = self.served?;
         let has_passed = closed.0 > since.0.saturating_add(ROLLBACK_MARGIN_US);

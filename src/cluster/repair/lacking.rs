@@ -51,7 +51,7 @@ impl Lacking {
         let region = state.ring().region_of(own);
 
         let lacking = |slice: Slice| {
-            let replicas = ring.holders_of(state.keyspace(slice.0)?, slice.1).replicas;
+            let replicas = ring.holders_of(state.schema().keyspace(slice.0)?, slice.1).replicas;
             let neighbours = replicas.nodes.iter().filter(|replica| Some(replica.region) == region);
             let mut order: Vec<NodeId> = neighbours.map(|replica| replica.node).collect();
             let first = importer_index(slice, order.len());

@@ -50,7 +50,7 @@ impl MergeTask {
     /// The merge that `own` owes, if any.
     fn of(own: NodeId, state: &ClusterState, exchange: &Exchange, table: TableId, vnode: Vnode) -> Option<MergeTask> {
         let until = state.suspensions().suspended(table).filter(|suspended| !suspended.merged.contains(&vnode))?.until;
-        let keyspace = state.keyspace(state.table(table)?.keyspace)?;
+        let keyspace = state.schema().keyspace(state.schema().table(table)?.keyspace)?;
         let ring = state.ring();
         let slice = (keyspace.id, vnode);
         let replicas = ring.holders_of(keyspace, vnode).replicas;
@@ -113,7 +113,9 @@ impl MergeTask {
 /// Whether the move of `vnode` cannot end until `own` has merged its holders' copies of `table`.
 fn is_awaited_by_move(own: NodeId, state: &ClusterState, table: TableId, vnode: Vnode) -> bool {
     let is_unmerged = state.suspensions().suspended(table).is_some_and(|suspended| !suspended.merged.contains(&vnode));
-    let Some(keyspace) = state.table(table).and_then(|table| state.keyspace(table.keyspace)) else { return false };
+    let Some(keyspace) = state.schema().table(table).and_then(|table| state.schema().keyspace(table.keyspace)) else {
+        return false;
+    };
     let holders = state.ring().holders_of(keyspace, vnode);
     let first = holders.among(holders.new).next().map(|replica| replica.node);
     is_unmerged && holders.phase == Phase::Joint && holders.old != holders.new && first == Some(own)

@@ -74,7 +74,7 @@ impl Readiness {
 
 impl HeldSet {
     fn is_covered(&self, own: NodeId, state: &ClusterState, exchange: &Exchange) -> bool {
-        let Some(keyspace) = state.keyspace(self.slice.0) else { return true };
+        let Some(keyspace) = state.schema().keyspace(self.slice.0) else { return true };
         let holders = state.ring().holders_of(keyspace, self.slice.1);
         if !holders.contains(own) {
             return true;

@@ -72,7 +72,7 @@ impl<H: Host> Context<'_, H> {
         if let Body::Prepare { table, key, .. } = &body {
             let ring = self.state.ring();
             let own = ring.placement(ring.vnode_bits().vnode(key.token()));
-            let table = self.state.table(*table).ok_or_else(|| Obstacle::stale(own))?;
+            let table = self.state.schema().table(*table).ok_or_else(|| Obstacle::stale(own))?;
             self.check_version(TableId::internal(table.keyspace, InternalTable::Proposals), placement, own)?;
         }
         if let Body::Search { command } = &body {

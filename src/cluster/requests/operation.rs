@@ -27,8 +27,8 @@ pub struct TableView {
 impl TableView {
     /// The table with this id, if `state` has it.
     pub fn of(state: &Arc<ClusterState>, id: TableId) -> Option<TableView> {
-        let table = state.table(id)?.clone();
-        let keyspace = state.keyspace(table.keyspace)?.clone();
+        let table = state.schema().table(id)?.clone();
+        let keyspace = state.schema().keyspace(table.keyspace)?.clone();
         Some(TableView { state: state.clone(), keyspace, table })
     }
 

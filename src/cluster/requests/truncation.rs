@@ -43,8 +43,8 @@ impl<H: Host> Context<'_, H> {
 impl TableView {
     /// The table that has replaced `old` by TRUNCATE, if it still has all columns of `old`.
     pub fn successor(state: &Arc<ClusterState>, old: &Table) -> Option<TableView> {
-        let keyspace = state.keyspace(old.keyspace).filter(|_| state.is_dropped(old.id))?;
-        let new = state.table_named(&keyspace.name, &old.name)?;
+        let keyspace = state.schema().keyspace(old.keyspace).filter(|_| state.is_dropped(old.id))?;
+        let new = state.schema().table_named(&keyspace.name, &old.name)?;
         let continues = new.version > old.version
             && new.partition_key().eq(old.partition_key())
             && new.clustering().eq(old.clustering())

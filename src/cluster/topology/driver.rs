@@ -74,7 +74,7 @@ impl Driver {
     /// Whether a plan or a replacement is unfinished. Otherwise a step can only replace a silent node.
     pub fn has_work(state: &ClusterState) -> bool {
         let has_down_node = state.ring().nodes().any(|node| node.state == NodeState::Down);
-        state.plan().is_some() || state.heirs().next().is_some() || has_down_node
+        state.topology().plan().is_some() || state.topology().heirs().next().is_some() || has_down_node
     }
 
     /// Decides on the `observations` of all members that answered. `now_ms` is a monotonic time.
@@ -90,7 +90,7 @@ impl Driver {
         round.fill_heirs();
         round.retire_dead_nodes();
 
-        if let Some(plan) = state.plan() {
+        if let Some(plan) = state.topology().plan() {
             let returned = self.return_stranded(&mut round, plan);
             self.advance(&mut round, Phase::Joint, Phase::Done, &returned);
             match plan.seeded.is_empty() {
@@ -181,7 +181,7 @@ impl<'a> Round<'a> {
     }
 
     fn skips_backup(&self) -> bool {
-        self.state.plan().is_some_and(|plan| plan.skips_backup)
+        self.state.topology().plan().is_some_and(|plan| plan.skips_backup)
     }
 
     fn vnodes_in(&self, phase: Phase) -> impl Iterator<Item = Vnode> + use<'a> {
@@ -348,7 +348,7 @@ impl<'a> Round<'a> {
     fn fill_heirs(&mut self) {
         let state = self.state;
         let mut by_heir: BTreeMap<NodeId, (usize, BTreeMap<Vnode, u64>)> = BTreeMap::new();
-        for (vnode, node, _) in state.heirs().filter(|(_, node, _)| state.ring().is_member(*node)) {
+        for (vnode, node, _) in state.topology().heirs().filter(|(_, node, _)| state.ring().is_member(*node)) {
             let (inherited, filled) = by_heir.entry(node).or_default();
             *inherited += 1;
             filled.extend(self.filled(node, vnode, Wait::Rebuild).map(|progress| (vnode, progress.placement)));
@@ -380,6 +380,7 @@ impl<'a> Round<'a> {
 
 /// One keyspace for each distinct pair of present and target replication. The others have the same holders.
 pub(super) fn distinct_keyspaces(state: &ClusterState) -> Vec<&Keyspace> {
-    let by_replication = state.keyspaces().map(|it| ((&it.replication, state.ring().target_replication(it)), &**it));
+    let by_replication =
+        state.schema().keyspaces().map(|it| ((&it.replication, state.ring().target_replication(it)), &**it));
     by_replication.collect_map().into_values().collect()
 }

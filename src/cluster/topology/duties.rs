@@ -54,7 +54,9 @@ impl<'a> Duties<'a> {
         let (held, learning, acquired, lost, released) = Default::default();
         let mut duties = Duties { state, held, learning, acquired, lost, released };
 
-        for (keyspace, vnode) in state.keyspaces().flat_map(|keyspace| ring.vnodes().map(move |at| (keyspace, at))) {
+        for (keyspace, vnode) in
+            state.schema().keyspaces().flat_map(|keyspace| ring.vnodes().map(move |at| (keyspace, at)))
+        {
             let slice = (keyspace.id, vnode);
             let holders = ring.holders_of(keyspace, vnode);
             let placement = holders.replicas.placement;
@@ -130,9 +132,9 @@ impl<'a> Duties<'a> {
         let others: Vec<Slice> = exchange.slices().filter(|slice| !self.held.contains_key(slice)).collect();
         // Reports about a keyspace that this node does not know yet are kept.
         for slice in others {
-            if self.state.keyspace(slice.0).is_some() {
+            if self.state.schema().keyspace(slice.0).is_some() {
                 exchange.release(slice, ring.placement(slice.1));
-            } else if self.state.is_keyspace_dropped(slice.0) {
+            } else if self.state.schema().is_keyspace_dropped(slice.0) {
                 exchange.remove(slice);
             }
         }
@@ -153,8 +155,11 @@ impl<'a> Duties<'a> {
     /// The keyspaces with a table whose purging is suspended. Their purge watermarks cannot wait for a comparison,
     /// because the replicas may differ until a merge, and the merge waits for these watermarks.
     fn merging_keyspaces(&self) -> BTreeSet<KeyspaceId> {
-        let tables =
-            self.state.suspensions().suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let tables = self
+            .state
+            .suspensions()
+            .suspended_tables()
+            .filter_map(|suspended| self.state.schema().table(suspended.table));
         tables.map(|table| table.keyspace).collect()
     }
 
@@ -162,7 +167,7 @@ impl<'a> Duties<'a> {
     /// under the previous state still read them, and not after [`Duties::take_up`] of a later state.
     pub fn let_go(&self, store: &Store) -> Result<()> {
         store.ownership().release(&self.released)?;
-        store.set_moving(self.state.plan().is_some());
+        store.set_moving(self.state.topology().plan().is_some());
         Ok(())
     }
 }

@@ -58,7 +58,7 @@ impl<'a> LastCopies<'a> {
         alive: &'a BTreeSet<NodeId>,
         observations: &Observations,
     ) -> Option<LastCopies<'a>> {
-        state.plan()?;
+        state.topology().plan()?;
         let after = apply(state, state.epoch(), entry).0;
         LastCopies::entering(&[Phase::Pending, Phase::Done], state, after, alive, observations)
     }
@@ -83,7 +83,7 @@ impl<'a> LastCopies<'a> {
             keyspaces: BTreeSet::new(),
             dead: BTreeSet::new(),
         };
-        for keyspace in state.keyspaces() {
+        for keyspace in state.schema().keyspaces() {
             for vnode in &entered {
                 last.note(keyspace, *vnode, observations);
             }

@@ -55,7 +55,7 @@ pub struct VnodeProgress {
 pub fn observed_vnodes(state: &ClusterState, node: NodeId) -> BTreeSet<Vnode> {
     let ring = state.ring();
     let moving = ring.vnodes().filter(|vnode| ring.phase(*vnode).is_moving() && ring.owns(node, *vnode));
-    moving.chain(state.heirs().filter(|(_, heir, _)| *heir == node).map(|(vnode, _, _)| vnode)).collect()
+    moving.chain(state.topology().heirs().filter(|(_, heir, _)| *heir == node).map(|(vnode, _, _)| vnode)).collect()
 }
 
 wire_struct!(VnodeProgress { placement, is_filled, reconciled, awaits_backup });

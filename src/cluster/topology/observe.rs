@@ -22,7 +22,7 @@ impl Observation {
         let behind: BTreeSet<Slice> = exchange.behind(MISSING_MUTATION_AGE_US, now).into_iter().collect();
         let progress = |vnode: Vnode| {
             let placement = ring.placement(vnode);
-            let held = state.keyspaces().filter(|keyspace| ring.is_holder(keyspace, vnode, node));
+            let held = state.schema().keyspaces().filter(|keyspace| ring.is_holder(keyspace, vnode, node));
             let slices: Vec<Slice> = held.map(|keyspace| (keyspace.id, vnode)).collect();
             // The exchange may follow a later state already.
             let is_in_service =

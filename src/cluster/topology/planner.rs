@@ -78,7 +78,7 @@ impl Goal {
             count => Some(format!("{verb} {count} {noun}s")),
         };
         let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0.to_string()).collect();
-        let keyspaces = self.replication.keys().filter_map(|id| Some(state.keyspace(*id)?.name.clone()));
+        let keyspaces = self.replication.keys().filter_map(|id| Some(state.schema().keyspace(*id)?.name.clone()));
 
         let parts = [
             part("add", "node", ids(&self.add)),
@@ -112,7 +112,7 @@ pub fn plan(
     observations: &Observations,
     limits: &Limits,
 ) -> Result<Proposal, Refusal> {
-    state.no_plan("plan")?;
+    state.topology().no_plan("plan")?;
 
     let ring = state.ring();
     let in_removed_zones = ring.data_nodes().filter(|node| goal.remove_zones.contains(&node.zone));
@@ -130,7 +130,7 @@ pub fn plan(
     };
 
     // Any ID will do but that of the last plan, which would make this a repeated entry.
-    let id = Uuid::from_u128(!state.ended_plan().map_or(0, |ended| ended.plan.id.as_u128()));
+    let id = Uuid::from_u128(!state.topology().ended_plan().map_or(0, |ended| ended.plan.id.as_u128()));
     let (started, verdict) = apply(state, state.epoch(), &proposal.start(Plan { id, ..Plan::default() }));
     verdict?;
 
@@ -188,13 +188,13 @@ fn members(ring: &Ring, goal: &Goal, removed: &BTreeSet<NodeId>) -> Result<BTree
 
 /// The replication that changes: as the goal asks, because a region is removed, or because a factor gets its zones.
 fn replication(state: &ClusterState, goal: &Goal, owners: &Owners) -> Result<BTreeMap<KeyspaceId, Factors>, Refusal> {
-    if let Some(id) = goal.replication.keys().find(|id| state.keyspace(**id).is_none()) {
+    if let Some(id) = goal.replication.keys().find(|id| state.schema().keyspace(**id).is_none()) {
         return Err(Refusal::new(Reason::UnknownKeyspace, format!("keyspace {}", id.0), "no such keyspace"));
     }
 
     let zones_in = |region: &str| owners.keys().filter(|zone| zone.region == region).count() as u32;
     let mut changed = BTreeMap::new();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         let refuse =
             |explanation| Err(Refusal::new(Reason::BadCopies, format!("keyspace {}", keyspace.name), explanation));
 
@@ -249,7 +249,9 @@ fn measure(proposal: &mut Proposal, started: &ClusterState, observations: &Obser
     }
 
     let affected: Vec<Vnode> = ring.vnodes().filter(|vnode| started.is_affected(*vnode)).collect();
-    for (keyspace, vnode) in started.keyspaces().flat_map(|keyspace| affected.iter().map(move |it| (keyspace, *it))) {
+    for (keyspace, vnode) in
+        started.schema().keyspaces().flat_map(|keyspace| affected.iter().map(move |it| (keyspace, *it)))
+    {
         let old = ring.old_replicas_of(keyspace, vnode);
         let new = ring.new_replicas_of(keyspace, vnode);
         let size_on = |node: NodeId| observations.get(&node)?.bytes.get(&(keyspace.id, vnode)).copied();

@@ -36,7 +36,7 @@ pub(super) enum Audits {
 /// Decides the next step of the audits for a seeded plan whose learners are filled.
 pub(super) fn audits(state: &ClusterState, plan: &Plan, now: Stamp) -> Audits {
     let is_copied = |table| state.regions_of_table(table).any(|region| plan.seeded.contains(region));
-    if !state.tables().any(|table| is_copied(table.id)) {
+    if !state.schema().tables().any(|table| is_copied(table.id)) {
         return Audits::Proven;
     }
     match audit(state, plan, &plan.seeded, now) {

@@ -67,7 +67,7 @@ fn replace(
     let is_intact =
         |node: &NodeId| observations.get(node).is_some_and(|it| it.withdrawn == 0 && it.epoch >= state.epoch());
     // A spare that dies while it rebuilds is replaced in turn.
-    let is_alone = state.heirs().all(|(_, heir, _)| heir == dead.id);
+    let is_alone = state.topology().heirs().all(|(_, heir, _)| heir == dead.id);
 
     let change = TopologyChange::Remove { node: dead.id, spare: Some(spare) };
     let is_accepted = || {

@@ -82,7 +82,7 @@ impl<'a> Withdrawal<'a> {
             let is_lost = |slice: &Slice| {
                 self.withdrawn.get(slice).is_some_and(|mark| *mark >= placement || !is_learning(*slice))
             };
-            let lost: Vec<Slice> = self.state.keyspaces().map(|it| (it.id, vnode)).filter(is_lost).collect();
+            let lost: Vec<Slice> = self.state.schema().keyspaces().map(|it| (it.id, vnode)).filter(is_lost).collect();
             let served: Vec<Slice> = lost.iter().copied().filter(|slice| !is_learning(*slice)).collect();
 
             let is_joint = self.state.ring().phase(vnode) == Phase::Joint;
@@ -107,7 +107,7 @@ impl<'a> Withdrawal<'a> {
         let state = self.state;
         let ring = self.state.ring();
         let mut changes = Vec::new();
-        for keyspace in state.keyspaces().filter(|_| ring.phase(vnode).is_moving()) {
+        for keyspace in state.schema().keyspaces().filter(|_| ring.phase(vnode).is_moving()) {
             let slice = (keyspace.id, vnode);
             let has_copy = |node: NodeId| match node == self.node {
                 true => Some(!self.withdrawn.contains_key(&slice)),

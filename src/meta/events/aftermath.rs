@@ -139,8 +139,8 @@ fn has_unexplained_id(removal: &Removal, before: &ClusterState, here: &ClusterSt
     }
 
     // A table that existed before was taken by this removal, or has another name.
-    let is_new = |id: TableId| before.table(id).is_none() && !before.is_dropped(id);
-    here.dropped_table_ids().any(|id| is_new(id) && !explained.contains(&id))
+    let is_new = |id: TableId| before.schema().table(id).is_none() && !before.is_dropped(id);
+    here.schema().dropped_table_ids().any(|id| is_new(id) && !explained.contains(&id))
 }
 
 /// Whether all loads of some undo of `wanted` are complete.

@@ -67,7 +67,7 @@ fn settings(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>
 }
 
 fn nodes(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    let plan = after.plan().or(after.ended_plan().map(|ended| &ended.plan));
+    let plan = after.topology().plan().or(after.topology().ended_plan().map(|ended| &ended.plan));
     let by_plan = || plan.map(name).unwrap_or_default();
     for node in after.ring().nodes() {
         let mut add =
@@ -77,7 +77,7 @@ fn nodes(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
             add(format!("joined in zone {}", node.zone), "a join token".to_owned());
         }
 
-        let inherits = after.heirs().find(|(_, heir, _)| *heir == node.id).map(|(_, _, heir)| heir.of);
+        let inherits = after.topology().heirs().find(|(_, heir, _)| *heir == node.id).map(|(_, _, heir)| heir.of);
         match node.state {
             state if state == was.unwrap_or(NodeState::Joining) => {}
             NodeState::Serving | NodeState::Draining => {
@@ -89,8 +89,12 @@ fn nodes(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
             NodeState::Leaving => add("hands over its vnodes".to_owned(), by_plan()),
             NodeState::Joining => add("is a spare".to_owned(), by_plan()),
             NodeState::Down => {
-                let heirs: BTreeSet<NodeId> =
-                    after.heirs().filter(|(_, _, heir)| heir.of == node.id).map(|(_, heir, _)| heir).collect();
+                let heirs: BTreeSet<NodeId> = after
+                    .topology()
+                    .heirs()
+                    .filter(|(_, _, heir)| heir.of == node.id)
+                    .map(|(_, heir, _)| heir)
+                    .collect();
                 let cause = if heirs.is_empty() { String::new() } else { format!("replaced by node {}", list(heirs)) };
                 add("was declared lost".to_owned(), cause);
             }
@@ -121,8 +125,8 @@ fn sizes(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
 }
 
 fn plans(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    let ended = after.ended_plan().filter(|ended| before.ended_plan() != Some(ended));
-    let was = |plan: &Plan| before.plan().filter(|was| was.id == plan.id);
+    let ended = after.topology().ended_plan().filter(|ended| before.topology().ended_plan() != Some(ended));
+    let was = |plan: &Plan| before.topology().plan().filter(|was| was.id == plan.id);
     let started = |plan: &Plan| {
         was(plan).is_none().then(|| (Topic::Ring, format!("{} started: {}", name(plan), plan.purpose), plan.by.clone()))
     };
@@ -136,7 +140,7 @@ fn plans(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
         found.push((Topic::Ring, format!("{} {what}", name(&ended.plan)), cause.to_owned()));
     }
 
-    if let Some(plan) = after.plan() {
+    if let Some(plan) = after.topology().plan() {
         found.extend(started(plan));
         if plan.is_reversed && was(plan).is_none_or(|was| !was.is_reversed) {
             found.push((Topic::Ring, format!("{} moves its vnodes back", name(plan)), "trefoil ring abort".to_owned()));
@@ -219,7 +223,7 @@ fn restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>
             continue;
         }
 
-        let is_complete = restore.tables.iter().any(|table| after.table(*table).is_some());
+        let is_complete = restore.tables.iter().any(|table| after.schema().table(*table).is_some());
         let (what, cause) =
             if is_complete { ("is complete", "its tables are loaded") } else { ("was cancelled", "a command") };
         found.push((Topic::Restore, format!("restore {id} {what}"), cause.to_owned()));
@@ -237,7 +241,7 @@ fn instant_restores(before: &ClusterState, after: &ClusterState, found: &mut Vec
     }
 
     for (id, restore) in before.loads().instant_restores().filter(|(id, _)| !after.loads().is_instant(*id)) {
-        match restore.tables.iter().any(|table| after.table(*table).is_some()) {
+        match restore.tables.iter().any(|table| after.schema().table(*table).is_some()) {
             true => add(format!("restore {id} is complete"), "its tables are loaded"),
             false => add(format!("restore {id} was cancelled"), "its tables were truncated or dropped"),
         }
@@ -258,7 +262,7 @@ fn undos(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
     for (id, undo) in
         before.loads().undos().filter(|(id, _)| !after.loads().is_undo(*id) && !before.loads().is_undo_cancelled(*id))
     {
-        match undo.tables.iter().any(|table| after.table(*table).is_some()) {
+        match undo.tables.iter().any(|table| after.schema().table(*table).is_some()) {
             true => add(format!("undo {id} is complete"), "every node has merged the old data"),
             false => add(format!("undo {id} was cancelled"), "its tables were truncated or dropped"),
         }

@@ -90,7 +90,7 @@ fn differences(own: &ClusterState, other: &ClusterState) -> Vec<Definition> {
     }
 
     for (_, known) in own.schema.tables.iter().filter(|(id, known)| other.schema.tables.get(id) != Some(known)) {
-        let keyspace = own.keyspace(known.table.keyspace).map_or("", |keyspace| &keyspace.name);
+        let keyspace = own.schema().keyspace(known.table.keyspace).map_or("", |keyspace| &keyspace.name);
         let name = format!("table {keyspace}.{}", known.table.name);
         found.push(Definition::new(name, |out| snapshot::put_table(out, known)));
     }

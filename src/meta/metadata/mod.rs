@@ -49,8 +49,6 @@ use trefoil_model::{Error, KeyspaceId, NodeId, Result, TableId, Vnode};
 use crate::ring::Ring;
 use loads::rewind::Rewinds;
 use options::settings::Settings;
-use purging::purge_rule::PurgeRules;
-use schema::Schema;
 use topology::Compared;
 
 mod apply;
@@ -96,6 +94,7 @@ pub use membership::recovery::{ForcedRecovery, Survivor};
 pub use membership::voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use membership::witness::birth_with_witness;
 pub use options::limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
+pub use purging::purge_rule::PurgeRules;
 pub use purging::suspension::{ReplicasMerged, SuspendedTable, Suspensions};
 pub use refusal::{Reason, Refusal};
 pub use repairs::conflicts::{Conflict, Conflicts};
@@ -107,10 +106,11 @@ pub use repairs::{
 pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, RevocationTarget, Revocations};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use roles::{Permission, Permit, Rights, RoleLife};
+pub use schema::Schema;
 pub use schema::dropped_columns::DroppedColumn;
 pub use schema::internal::VALUE_COLUMN;
 pub use topology::sizing::{DeclaredSize, SizeChange, Sizing};
-pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
+pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, Topology, TopologyChange};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 
 /// Identifies a state of the cluster: the one after metadata entry `index` in a `generation` of the log.
@@ -167,7 +167,7 @@ pub struct ClusterState {
     counter_claims: Arc<membership::counter_claims::Claims>,
     /// The data losses that affect change streams.
     stream_losses: Arc<change_streams::losses::Losses>,
-    topology: Arc<topology::Topology>,
+    topology: Arc<Topology>,
     sizing: Arc<Sizing>,
     next_node: u32,
 }
@@ -197,7 +197,7 @@ impl ClusterState {
     /// an ID is neither live nor dropped, this node has not yet applied the entry that creates it.
     pub fn is_dropped(&self, id: TableId) -> bool {
         self.schema.dropped.contains(&id)
-            || id.internal_keyspace().is_some_and(|keyspace| self.is_keyspace_dropped(keyspace))
+            || id.internal_keyspace().is_some_and(|keyspace| self.schema.is_keyspace_dropped(keyspace))
             || change_streams::has_ended(self, id)
     }
 
@@ -213,7 +213,7 @@ impl ClusterState {
         let broken = |reason: String| Err(Error::invalid("cluster state", reason));
         let recorded = self.loads.iter().filter_map(|(_, load)| load.progress()).flat_map(|progress| &progress.tables);
         let mut restored = self.loads.iter().flat_map(|(_, load)| load.tables()).chain(recorded);
-        if let Some(table) = restored.find(|id| self.table(**id).is_none()) {
+        if let Some(table) = restored.find(|id| self.schema.table(**id).is_none()) {
             return broken(format!("table {table} is being restored but does not exist"));
         }
 

@@ -229,7 +229,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
 
 /// Table ids that are or were in use.
 fn spent(state: &ClusterState) -> BTreeSet<TableId> {
-    state.tables().map(|table| table.id).chain(state.schema.dropped.iter().copied()).collect()
+    state.schema().tables().map(|table| table.id).chain(state.schema.dropped.iter().copied()).collect()
 }
 
 proptest! {
@@ -256,7 +256,7 @@ proptest! {
             let decoded = ClusterState::decode(bytes.clone().into()).unwrap();
             prop_assert_eq!(decoded.encode(), bytes);
             prop_assert_eq!(&decoded, &next);
-            for keyspace in next.keyspaces() {
+            for keyspace in next.schema().keyspaces() {
                 let replicas = next.ring().replicas(keyspace, Token(token));
                 let zones: BTreeSet<_> = replicas.nodes.iter().map(|replica| replica.zone).collect();
                 prop_assert_eq!(zones.len(), replicas.len());
@@ -390,16 +390,16 @@ fn a_dropped_keyspace_takes_its_tables_along_and_no_number_comes_back() {
     let drop = Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false });
     let (state, verdict) = apply(&state, at(4), &drop);
     assert_eq!(verdict, Ok(Applied::Changed));
-    assert_eq!((state.tables().count(), state.is_dropped(table)), (0, true));
+    assert_eq!((state.schema().tables().count(), state.is_dropped(table)), (0, true));
     let (state, _) = apply(&state, at(5), &create_keyspace("ks", &[]));
-    assert_eq!(state.keyspace_named("ks").unwrap().id, KeyspaceId(2));
+    assert_eq!(state.schema().keyspace_named("ks").unwrap().id, KeyspaceId(2));
     let (state, verdict) = apply(&state, at(6), &create_table(1, simple_table("ks", "t")));
     assert_eq!(verdict.unwrap_err().reason, Reason::Exists, "a late copy of the first request makes no second table");
     let (state, verdict) = apply(&state, at(7), &create_table(2, simple_table("ks", "t")));
     assert_eq!(verdict, Ok(Applied::Changed));
-    let keyspace = state.keyspace_named("ks").unwrap();
-    assert_eq!(state.tables_in(keyspace).map(|table| table.id.0.as_u128()).collect::<Vec<_>>(), [2]);
-    assert_eq!(state.table_named("ks", "t").unwrap().columns[3].id.0, 4);
+    let keyspace = state.schema().keyspace_named("ks").unwrap();
+    assert_eq!(state.schema().tables_in(keyspace).map(|table| table.id.0.as_u128()).collect::<Vec<_>>(), [2]);
+    assert_eq!(state.schema().table_named("ks", "t").unwrap().columns[3].id.0, 4);
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn what_a_node_withdraws_gets_the_next_number_once() {
 #[test]
 fn names_tell_again_once_all_replicas_were_compared() {
     let state = with_table();
-    let (keyspace, vnode) = (state.keyspace_named("ks").unwrap().id, Vnode(0));
+    let (keyspace, vnode) = (state.schema().keyspace_named("ks").unwrap().id, Vnode(0));
     let owner = state.ring.nodes().find(|node| state.ring.owns(node.id, vnode)).unwrap().id;
     let lose = |state: &ClusterState, placement| {
         apply(state, at(10), &Entry::Withdrawn { node: owner, vnodes: [(vnode, placement)].into() }).0

@@ -16,7 +16,7 @@ impl ClusterState {
                 None => later.schema.dropped.contains(id),
             };
             if !is_known {
-                let keyspace = self.keyspace(own.table.keyspace).map_or("", |keyspace| &keyspace.name);
+                let keyspace = self.schema.keyspace(own.table.keyspace).map_or("", |keyspace| &keyspace.name);
                 return Some(format!("table {keyspace}.{} or one of its columns", own.table.name));
             }
         }

@@ -35,14 +35,14 @@ impl Moment {
         let mut warnings = Vec::new();
         let give_up = Instant::now() + SEARCH_TIMEOUT;
         for loss in self.state.history().losses().iter().rev().filter(is_shown) {
-            let tables = tables.iter().filter_map(|id| self.state.table(*id)).map(|table| &**table);
+            let tables = tables.iter().filter_map(|id| self.state.schema().table(*id)).map(|table| &**table);
             let mut tables: Vec<&Table> = tables.filter(|table| loss.keyspaces.contains_key(&table.keyspace)).collect();
             let mut whole_at = None;
             if !tables.is_empty()
                 && let Ok(Ok(Some((at, state)))) = timeout_at(give_up, repository.before_loss(wanted, loss)).await
             {
                 // The others were created, truncated, rewound or restored since.
-                tables.retain(|table| state.table(table.id).is_some());
+                tables.retain(|table| state.schema().table(table.id).is_some());
                 whole_at = at;
             }
             warnings.extend(warning(loss, &tables, whole_at));

@@ -58,7 +58,7 @@ impl Repository {
         let repository = self.summarizing();
         let reached = repository.base(wanted, When::At(at), None).await?;
         let keyspace = match wanted {
-            Wanted::Keyspace(name) | Wanted::Table(name, _) => reached.state.keyspace_named(name),
+            Wanted::Keyspace(name) | Wanted::Table(name, _) => reached.state.schema().keyspace_named(name),
             Wanted::All => None,
         };
         let regions = keyspace.map(|keyspace| keyspace.replication.keys().cloned().collect());
@@ -117,7 +117,7 @@ impl Repository {
     ) -> Result<SalvagedLoads> {
         let Moment { findings, blocking_chunk, .. } = moment;
         let state = &salvage.newest_state;
-        let is_wanted = |id: &TableId| state.table(*id).is_some_and(|table| wanted.includes(table, state));
+        let is_wanted = |id: &TableId| state.schema().table(*id).is_some_and(|table| wanted.includes(table, state));
         let mut loads = SalvagedLoads { cancelled: findings.accept_cancelled_undos(), ..SalvagedLoads::default() };
         loads.cancelled.retain(is_wanted);
 

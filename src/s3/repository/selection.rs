@@ -43,8 +43,8 @@ pub enum When {
 pub(super) fn scope_of(wanted: &Wanted, state: &ClusterState) -> Option<Scope> {
     match wanted {
         Wanted::All => Some(Scope::All),
-        Wanted::Keyspace(name) => state.keyspace_named(name).map(|keyspace| Scope::Keyspace(keyspace.id)),
-        Wanted::Table(keyspace, name) => state.table_named(keyspace, name).map(|table| Scope::Table(table.id)),
+        Wanted::Keyspace(name) => state.schema().keyspace_named(name).map(|keyspace| Scope::Keyspace(keyspace.id)),
+        Wanted::Table(keyspace, name) => state.schema().table_named(keyspace, name).map(|table| Scope::Table(table.id)),
     }
 }
 

@@ -120,7 +120,8 @@ impl Verifier<'_> {
         let Resolved { manifest, state, findings, .. } = resolved;
         let mut tables: BTreeSet<TableId> = findings.loads.recoverable.clone();
         tables.retain(|id| {
-            manifest.scope.covers(Scope::Table(*id), state) && state.table(*id).is_some_and(|table| !table.is_staged())
+            manifest.scope.covers(Scope::Table(*id), state)
+                && state.schema().table(*id).is_some_and(|table| !table.is_staged())
         });
 
         let repository = self.repository.summarizing();

@@ -57,7 +57,7 @@ struct History {
 impl History {
     fn of(days: u64) -> History {
         let state = cluster_state(&ZONES, VnodeBits::new(4).unwrap(), &[create_keyspace(), create_table(KV, "")]);
-        let table = Table::clone(state.table_named(KEYSPACE, KV).unwrap());
+        let table = Table::clone(state.schema().table_named(KEYSPACE, KV).unwrap());
         let objects = Arc::new(Memory::default());
         let counted = Arc::new(Faulty::new(objects.clone(), |_, _| None));
         let repository = Repository::new(counted.clone(), state.cluster());

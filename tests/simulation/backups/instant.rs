@@ -265,7 +265,8 @@ impl World<'_> {
     fn write(&mut self, sim: &mut Sim, store: &Store, load: &TableLoad) {
         self.writes += 1;
         let (partition, row) = (sim.random.below(u64::from(PARTITIONS)) as u8, sim.random.below(u64::from(ROWS)) as u8);
-        let (kind, schema, table) = (sim.random.below(5), &sim.shape.schema, self.state.table(load.table).unwrap());
+        let (kind, schema, table) =
+            (sim.random.below(5), &sim.shape.schema, self.state.schema().table(load.table).unwrap());
         let (key, stamp) = (schema.partition(partition).clone(), Stamp(self.point.at.0 + self.writes as i64));
         let (timestamp, counts) = (stamp.timestamp(), schema.table_of(load.source) == Some(COUNTERS));
         let read =

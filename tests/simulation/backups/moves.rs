@@ -68,7 +68,7 @@ impl Sim {
             let suppliers = point.file_sources(&copies, slice, None);
             for supplier in suppliers.into_iter().filter(|node| !holders(point.state, slice).contains(node)) {
                 let taken = ClusterState::decode(point.sources[&supplier].part.state.clone()).unwrap();
-                let held = taken.ring().holders_of(taken.keyspace(slice.0).unwrap(), slice.1);
+                let held = taken.ring().holders_of(taken.schema().keyspace(slice.0).unwrap(), slice.1);
                 if held.phase == Phase::Joint {
                     self.count(match held.is_old(supplier) {
                         true => "vnodes restored from a supplier that has left",

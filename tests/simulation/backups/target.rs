@@ -331,7 +331,8 @@ impl World<'_> {
         let Sim { shape, history, .. } = &*self.sim;
         for load in *loads {
             let table = shape.schema.table_of(load.source).unwrap();
-            let keyspace = self.state.keyspace(self.state.table(load.table).unwrap().keyspace).unwrap();
+            let keyspace =
+                self.state.schema().keyspace(self.state.schema().table(load.table).unwrap().keyspace).unwrap();
             for vnode in self.state.ring().vnodes() {
                 let rows =
                     shape.schema.shown(&read(store, load.table, bits, vnode).map_err(|error| error.to_string())?, 0);

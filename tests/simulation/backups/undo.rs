@@ -56,7 +56,7 @@ fn run(sim: &mut Sim, point: PointInTime<'_>) -> Result<(), String> {
     let begun = UndoBegun {
         restore: RestoreBegun { restore, plan, keyspaces: Vec::new(), types: Vec::new(), tables: Vec::new() },
         keyspace_options: BTreeMap::new(),
-        merges: tables.iter().map(|(_, table)| (*table, state.table(*table).unwrap().version)).collect(),
+        merges: tables.iter().map(|(_, table)| (*table, state.schema().table(*table).unwrap().version)).collect(),
         until: point.at,
         grants: Vec::new(),
         quotas: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Undo<'_> {
             let mut mutation = Mutation::new(table, sim.shape.schema.partition(partition).clone());
             mutation.deletion = Some(Deletion { timestamp: Timestamp(i64::MAX / 2), ldt_s: 1 });
             let name = MutationName { origin: node_id(0), incarnation: 1, sequence };
-            let (keyspace, stamp) = (self.state.table(table).unwrap().keyspace, Stamp(self.point.at.0 + 1));
+            let (keyspace, stamp) = (self.state.schema().table(table).unwrap().keyspace, Stamp(self.point.at.0 + 1));
             let (record, mut ends) =
                 (CheckedRecord::encode(RecordKind::Named(name), keyspace, stamp, &mutation), vec![]);
             store.append(std::slice::from_ref(&record), &mut ends).unwrap();

@@ -51,7 +51,7 @@ pub fn create_tables(mut state: ClusterState) -> ClusterState {
         let table = CreateTable { keyspace: "ks".into(), name: name.into(), columns, options, if_not_exists: false };
         state = applied(&state, &Entry::CreateTable { id, table }).0;
     }
-    assert!(state.keyspace(KEYSPACE).is_some());
+    assert!(state.schema().keyspace(KEYSPACE).is_some());
     state
 }
 

@@ -167,7 +167,7 @@ impl World {
         let raised: Vec<_> = (0..VNODES).map(|vnode| (KEYSPACE, Vnode(vnode), replica.purged)).collect();
         replica.store.purge_rules().raise_purged_through(&raised).unwrap();
         replica.store.flush(None).unwrap();
-        for table in self.state.tables().filter(|_| compacts) {
+        for table in self.state.schema().tables().filter(|_| compacts) {
             replica.store.merger().compact_table(table.id, now_s, &Unpaced).unwrap();
         }
     }

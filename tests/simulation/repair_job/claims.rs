@@ -22,7 +22,7 @@ const REWIND: Uuid = Uuid::from_u128(77);
 const SUCCESSOR: usize = 9;
 
 fn begin_rewind(world: &mut World) {
-    let old = world.state.table(table_id(0)).unwrap();
+    let old = world.state.schema().table(table_id(0)).unwrap();
     let table = RewoundTable {
         keyspace: old.keyspace,
         keyspace_name: "whole".into(),
@@ -75,7 +75,7 @@ fn a_table_that_is_rewound_during_a_job_is_not_proven() {
 
 /// Starts a plan that changes the replication of `part`, and completes it for the first `moved` vnodes.
 fn replicate_part(world: &mut World, copies: &[(&str, u32)], moved: u32) {
-    let part = world.state.keyspace_named("part").unwrap().id;
+    let part = world.state.schema().keyspace_named("part").unwrap().id;
     let copies = copies.iter().map(|(region, count)| ((*region).to_owned(), *count)).collect();
     let target = Target { owners: world.state.ring().owners().clone(), replication: BTreeMap::from([(part, copies)]) };
     let id = Uuid::from_u128(u128::from(world.state.epoch().index));

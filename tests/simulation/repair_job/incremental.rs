@@ -239,6 +239,8 @@ fn after_random_faults_and_changes_the_nights_prove_the_changes_again() {
         for _ in 0..6 {
             assert!(night(&mut world).iter().skip(1).all(|job| job.state == RepairState::Proven));
         }
-        assert!(world.state.tables().all(|table| world.state.repairs().changes_verified_at(table.id) > calm_since));
+        assert!(
+            world.state.schema().tables().all(|table| world.state.repairs().changes_verified_at(table.id) > calm_since)
+        );
     }
 }

@@ -229,7 +229,7 @@ fn after_random_faults_and_changes_one_cycle_verifies_every_table() {
         for _ in 0..11 {
             assert_eq!(night(&mut world).state, RepairState::Proven);
         }
-        for table in world.state.tables() {
+        for table in world.state.schema().tables() {
             assert!(
                 world.state.repairs().verification(table.id).unwrap().verified_at > Some(calm_since),
                 "{}",

@@ -213,7 +213,7 @@ impl World {
             }
             Entry::Repair(RepairChange::EndNight { .. } | RepairChange::EndAudit { .. }) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
-                for table in self.state.tables() {
+                for table in self.state.schema().tables() {
                     let verified_at = self.state.repairs().verification(table.id).and_then(|record| record.verified_at);
                     assert!(verified_at <= self.oldest_proof(table.id), "{} counts as verified too early", table.name);
                 }
@@ -236,7 +236,7 @@ impl World {
     }
 
     fn replicas(state: &ClusterState, spec: &RepairSpec, (keyspace, vnode): Slice) -> Vec<NodeId> {
-        let replicas = state.ring().replicas_of(state.keyspace(keyspace).unwrap(), vnode).nodes.into_iter();
+        let replicas = state.ring().replicas_of(state.schema().keyspace(keyspace).unwrap(), vnode).nodes.into_iter();
         let takes_part = |node: &NodeId| spec.includes(&state.ring().node(*node).unwrap().zone.region);
         replicas.map(|replica| replica.node).filter(takes_part).collect()
     }
@@ -244,7 +244,7 @@ impl World {
     /// A table that the job calls proven, or whose time has moved, is really equal.
     fn check_end(&self, before: &ClusterState, job: &RepairJob, verdict: RepairState) {
         let is_partial = self.job(job.id).end.as_ref().is_some_and(|(_, it)| before.deferred_vnodes(it) > 0);
-        for table in job.tables.iter().filter_map(|table| before.table(*table)) {
+        for table in job.tables.iter().filter_map(|table| before.schema().table(*table)) {
             let time = |state: &ClusterState| {
                 let record = state.repairs().verification(table.id).unwrap();
                 match job.spec.mode {
@@ -257,7 +257,7 @@ impl World {
             };
             if time(before) != time(&self.state) {
                 assert_eq!(time(&self.state), Some(job.started_at));
-                let keyspace = before.keyspace(table.keyspace).unwrap();
+                let keyspace = before.schema().keyspace(table.keyspace).unwrap();
                 let all = before.ring().replicas_of(keyspace, Vnode(0)).len();
                 assert_eq!(
                     World::replicas(before, &job.spec, (keyspace.id, Vnode(0))).len(),
@@ -288,7 +288,7 @@ impl World {
 
     /// Acknowledges a write that has reached only its coordinator.
     pub fn write(&mut self) {
-        let keyspace = self.state.keyspace_named(self.random.pick(&TABLES).0).unwrap().clone();
+        let keyspace = self.state.schema().keyspace_named(self.random.pick(&TABLES).0).unwrap().clone();
         let slice = (keyspace.id, Vnode(self.random.below(u64::from(VNODES)) as u32));
         let origin = self.random.pick(&self.state.ring().replicas_of(&keyspace, slice.1).nodes).node;
         let name = MutationName { origin, incarnation: 1, sequence: self.writes.len() as u64 + 1 };
@@ -302,7 +302,9 @@ impl World {
     fn replicate(&mut self) {
         let (up, now) = (self.up(), self.now);
         for (id, node) in self.nodes.iter_mut().filter(|(_, node)| node.is_up) {
-            for (keyspace, vnode) in node.state.keyspaces().flat_map(|it| (0..VNODES).map(move |at| (it, Vnode(at)))) {
+            for (keyspace, vnode) in
+                node.state.schema().keyspaces().flat_map(|it| (0..VNODES).map(move |at| (it, Vnode(at))))
+            {
                 let (slice, replicas) = ((keyspace.id, vnode), node.state.ring().replicas_of(keyspace, vnode));
                 let nodes: Vec<NodeId> = replicas.nodes.iter().map(|replica| replica.node).collect();
                 node.exchange.place(slice, replicas.placement, &nodes, now);

@@ -34,7 +34,8 @@ impl Node {
     /// Refuses a search if it would refuse a read of any of its vnodes.
     pub fn check_search(&self, job: &SearchJob) -> Result<(), Refusal> {
         let exchange = &self.process.as_ref().unwrap().exchange;
-        let (keyspace, bits) = (self.state.table(job.table()).unwrap().keyspace, self.state.ring().vnode_bits());
+        let (keyspace, bits) =
+            (self.state.schema().table(job.table()).unwrap().keyspace, self.state.ring().vnode_bits());
         let mut vnodes = job.reads().flat_map(|read| match read.target {
             Target::Partition(key) => bits.vnode(key.token()).0..=bits.vnode(key.token()).0,
             Target::Scan(range) => {

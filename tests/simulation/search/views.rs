@@ -111,7 +111,7 @@ fn page(world: &mut World, read: Read, paging: Option<&PagingState>) -> ResultPa
 }
 
 fn rows(world: &mut World, read: Read) -> Vec<Shown> {
-    let y = world.script.cluster.sim.metadata.latest().table(TABLE).unwrap().column("y").unwrap().id;
+    let y = world.script.cluster.sim.metadata.latest().schema().table(TABLE).unwrap().column("y").unwrap().id;
     let types = vec![(Type::BigInt, Order::Ascending); read.key.len() - 1];
     let parse = |bytes: &Bytes| i64::from_be_bytes(bytes[..].try_into().unwrap());
     let show = |row: ResultRow| {

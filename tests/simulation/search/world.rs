@@ -109,7 +109,7 @@ impl World {
         let mut script = Script::start_at(level, seed, has_spares, create);
         script.cluster.sim.shape.page_bytes_max = 100_000;
         script.cluster.sim.has_planted_differences = true;
-        let table = script.cluster.sim.metadata.latest().table(TABLE).unwrap().clone();
+        let table = script.cluster.sim.metadata.latest().schema().table(TABLE).unwrap().clone();
         World { script, table, clock_us: EPOCH_US, pages: 0, commands: 0 }
     }
 
@@ -124,7 +124,7 @@ impl World {
     pub fn replicas(&self, k: i64) -> Vec<usize> {
         let state = self.script.cluster.sim.metadata.latest();
         let token = PartitionKey::from_bytes(number(k)).token();
-        let replicas = state.ring().replicas(state.keyspace(self.table.keyspace).unwrap(), token);
+        let replicas = state.ring().replicas(state.schema().keyspace(self.table.keyspace).unwrap(), token);
         replicas.nodes.iter().map(|replica| place_of(replica.node)).collect()
     }
 

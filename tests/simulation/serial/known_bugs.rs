@@ -159,7 +159,7 @@ pub(super) fn compact(script: &mut Script, at: usize) {
     let store = &node.process.as_ref().unwrap().store;
     store.flush(None).unwrap();
     sim.synced(at);
-    for table in node.state.stored_tables() {
+    for table in node.state.schema().stored_tables() {
         store.merger().compact_table(table.id, node.wall_us(sim) / 1_000_000, &Unpaced).unwrap();
     }
 }

@@ -148,6 +148,6 @@ fn a_missing_quorum_holds_back_purging_until_batches_could_be_replayed() {
         (9_601, spare, false),
     ] {
         let held = hold.held(state, |node| down.iter().all(|at| node_id(*at) != node), Instant(second * SECOND_US));
-        assert_eq!(held.len(), if is_held { state.keyspaces().count() } else { 0 }, "at second {second}");
+        assert_eq!(held.len(), if is_held { state.schema().keyspaces().count() } else { 0 }, "at second {second}");
     }
 }

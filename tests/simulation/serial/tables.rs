@@ -63,7 +63,7 @@ pub fn definition(table: usize) -> CreateTable {
 
 /// A table's id changes when it is truncated.
 pub fn id(state: &ClusterState, table: usize) -> TableId {
-    state.tables().find(|it| it.name == TABLES[table].1).unwrap().id
+    state.schema().tables().find(|it| it.name == TABLES[table].1).unwrap().id
 }
 
 pub fn view(node: &Node, table: usize) -> TableView {

@@ -34,7 +34,8 @@ fn open_partitions(script: &mut Script) -> usize {
     let node = &mut script.cluster.nodes[script.leader];
     let state = node.state.clone();
     let open = OpenWrites { store: &node.running().store, state: &state, undo: UNDO, through: NEVER };
-    let slices = state.keyspaces().flat_map(|keyspace| state.ring().vnodes().map(|vnode| (keyspace.id, vnode)));
+    let slices =
+        state.schema().keyspaces().flat_map(|keyspace| state.ring().vnodes().map(|vnode| (keyspace.id, vnode)));
     slices.map(|slice| open.find(slice, Stamp::default()).unwrap().len()).sum()
 }
 

@@ -109,7 +109,7 @@ impl Cluster {
             self.sim.synced(node.at);
             // Only these compactions remove the data of vnodes that have moved away.
             while process.store.compactor().compact_next(now_s, &Unpaced).unwrap() {}
-            for table in node.state.stored_tables().filter(|table| table.id.is_internal()) {
+            for table in node.state.schema().stored_tables().filter(|table| table.id.is_internal()) {
                 process.store.merger().compact_table(table.id, now_s, &Unpaced).unwrap();
                 if process.store.live_files().iter().any(|(file, _)| file.table == table.id) {
                     self.sim.fail(format!("n{} has not purged {} of {:?}", node.at, table.name, table.keyspace));
@@ -133,7 +133,7 @@ impl Cluster {
     pub(super) fn proposals(&self, at: usize) -> Vec<trefoil_model::Row> {
         let (node, mut rows) = (&self.nodes[at], Vec::new());
         let Some(process) = &node.process else { return rows };
-        for keyspace in node.state.keyspaces() {
+        for keyspace in node.state.schema().keyspaces() {
             let command = ReadCommand {
                 table: TableId::internal(keyspace.id, InternalTable::Proposals),
                 target: Target::Scan(TokenRange::ALL),

@@ -385,7 +385,7 @@ impl At {
 
     /// Opens a table, unless a hazard forbids it.
     async fn source(&self, repository: &Repository, moment: &Arc<Moment>, name: &TableName) -> Result<Source> {
-        let table = moment.state.table_named(&name.keyspace, &name.table).cloned();
+        let table = moment.state.schema().table_named(&name.keyspace, &name.table).cloned();
         let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
 
         let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
@@ -403,7 +403,7 @@ impl At {
 
 /// Whether the base backup of a point in time has all data of the table.
 fn contains(moment: &Moment, name: &TableName) -> bool {
-    moment.state.table_named(&name.keyspace, &name.table).is_some_and(|table| {
+    moment.state.schema().table_named(&name.keyspace, &name.table).is_some_and(|table| {
         let is_covered = moment.manifest.scope.covers(Scope::Table(table.id), &moment.state);
         is_covered && moment.is_about(table.keyspace) && moment.check_restorable(table.id).is_ok()
     })

@@ -155,9 +155,10 @@ impl Show {
         let manifest = repository.manifest(self.backup).await?;
         let state = ClusterState::decode(manifest.state.clone())?;
         let tables: Vec<String> = state
+            .schema()
             .tables()
             .filter(|table| !table.is_staged() && manifest.scope.covers(Scope::Table(table.id), &state))
-            .filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name)))
+            .filter_map(|table| Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name)))
             .collect();
 
         // The manifest is shown even if the logs cannot be read.

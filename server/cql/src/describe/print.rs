@@ -34,7 +34,7 @@ pub(super) fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> String 
     let mut text = format!("CREATE KEYSPACE {title} WITH replication = {{'class': '{strategy}'{factors}}}");
     text += &format!("  AND durable_writes = {}", options::durable_writes(state, keyspace));
 
-    let inert = keyspace.and_then(|keyspace| state.keyspace_options(keyspace.id)).map(without_classes);
+    let inert = keyspace.and_then(|keyspace| state.schema().keyspace_options(keyspace.id)).map(without_classes);
     for option in inert.iter().flatten().filter(|(option, _)| *option != "durable_writes") {
         text += &format!(" AND {}", inert_option(option));
     }
@@ -53,7 +53,7 @@ pub(super) fn table_with_internals(state: &ClusterState, view: &KeyspaceView<'_>
     let mut alters = String::new();
     let head = format!("\nALTER TABLE {}.{}", name(view.name), name(&present.name));
 
-    for dropped in state.dropped_columns(present) {
+    for dropped in state.schema().dropped_columns(present) {
         let drop = format!("{head} DROP {} USING TIMESTAMP {};", name(&dropped.name), dropped.at_us);
         match present.column(&dropped.name) {
             None => {

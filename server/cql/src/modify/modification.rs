@@ -284,7 +284,7 @@ fn cell<'a>(table: &'a Table, name: &str, clause: &str) -> Result<&'a Column> {
 
 fn find_table(state: &ClusterState, in_use: Option<&str>, name: &Name) -> Result<(String, Arc<Table>)> {
     let keyspace = lookup::keyspace_of(name, in_use)?;
-    if state.keyspace_named(keyspace).is_none() && system::is_computed(state, keyspace) {
+    if state.schema().keyspace_named(keyspace).is_none() && system::is_computed(state, keyspace) {
         return Err(Error::unauthorized(format!("the tables of keyspace {keyspace} are read-only")));
     }
     Ok((keyspace.to_owned(), lookup::table(state, keyspace, &name.name)?.clone()))

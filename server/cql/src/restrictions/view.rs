@@ -24,7 +24,7 @@ pub(crate) fn view_filters(view: &View) -> Result<Vec<Relation>> {
 pub(crate) fn view_source(state: &ClusterState, keyspace: &str, base: &Table, view: &View) -> Result<ViewSource> {
     // Drop the table's options, because the analyzers of its indexes do not apply.
     let table = Arc::new(Table { options: TableOptions::default(), ..base.clone() });
-    let types = state.types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect_map();
+    let types = state.schema().types().map(|ty| ((ty.keyspace.clone(), ty.name.clone()), ty.clone())).collect_map();
     let mut binder = Binder::new(&types, &[]);
     binder.set_table(keyspace, &table);
 

@@ -36,7 +36,7 @@ pub(super) fn resolve(state: &ClusterState, keyspace: &str, name: &str) -> Resul
         Ok(table) => return Ok((table.clone(), None)),
         Err(error) => error,
     };
-    let (base, view) = state.view_named(keyspace, name).ok_or(missing)?;
+    let (base, view) = state.schema().view_named(keyspace, name).ok_or(missing)?;
     let source = view_source(state, keyspace, base, view)?;
     Ok((Arc::new(view.as_table(base)), Some(UnboundBase { table: base.clone(), source })))
 }

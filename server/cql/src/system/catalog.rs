@@ -58,7 +58,7 @@ pub fn is_keyspace(name: &str) -> bool {
 
 /// Whether this name stands for a system keyspace in `state`.
 pub fn is_computed(state: &ClusterState, name: &str) -> bool {
-    is_keyspace(name) || (KEYSPACES.contains(&name) && state.keyspace_named(name).is_none())
+    is_keyspace(name) || (KEYSPACES.contains(&name) && state.schema().keyspace_named(name).is_none())
 }
 
 /// The system table with this name.

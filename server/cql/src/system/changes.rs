@@ -50,17 +50,17 @@ pub enum SchemaObject {
 /// A hash that is equal on all nodes of a cluster that have the same schema.
 pub fn schema_version(state: &ClusterState) -> Uuid {
     let mut bytes = state.cluster().as_bytes().to_vec();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         bytes.extend(keyspace.id.0.to_be_bytes());
         put_bytes(&mut bytes, keyspace_options(state, keyspace).as_bytes());
     }
 
-    for table in state.tables() {
+    for table in state.schema().tables() {
         bytes.extend(table.id.0.as_bytes());
         bytes.extend(table.version.to_be_bytes());
     }
 
-    for definition in state.types() {
+    for definition in state.schema().types() {
         put_bytes(&mut bytes, format!("{}.{}", definition.keyspace, definition.name).as_bytes());
         for field in &definition.fields {
             put_bytes(&mut bytes, format!("{} {}", field.name, field.ty).as_bytes());
@@ -78,8 +78,8 @@ pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChang
         changes.push(SchemaChange { kind, keyspace: name.to_owned(), object: SchemaObject::Keyspace });
     }
 
-    let types =
-        [old, new].map(|state| state.types().map(|it| ((it.keyspace.as_str(), it.name.as_str()), it)).collect_map());
+    let types = [old, new]
+        .map(|state| state.schema().types().map(|it| ((it.keyspace.as_str(), it.name.as_str()), it)).collect_map());
     let [old_types, new_types] = types;
     for (kind, (keyspace, name)) in differences(old_types, new_types, |old, new| old == new) {
         changes.push(SchemaChange { kind, keyspace: keyspace.to_owned(), object: SchemaObject::Type(name.to_owned()) });
@@ -95,7 +95,7 @@ pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChang
 
     changes.retain(|change| {
         !is_keyspace(&change.keyspace)
-            && (change.object == SchemaObject::Keyspace || new.keyspace_named(&change.keyspace).is_some())
+            && (change.object == SchemaObject::Keyspace || new.schema().keyspace_named(&change.keyspace).is_some())
     });
     changes
 }
@@ -174,13 +174,13 @@ fn is_same_table((old, old_view): TableOrView<'_>, (new, new_view): TableOrView<
 }
 
 fn keyspaces(state: &ClusterState) -> BTreeMap<&str, String> {
-    state.keyspaces().map(|keyspace| (keyspace.name.as_str(), keyspace_options(state, keyspace))).collect_map()
+    state.schema().keyspaces().map(|keyspace| (keyspace.name.as_str(), keyspace_options(state, keyspace))).collect_map()
 }
 
 fn tables(state: &ClusterState) -> BTreeMap<(&str, &str), TableOrView<'_>> {
     let mut all = BTreeMap::new();
-    for keyspace in state.keyspaces() {
-        for table in state.tables_in(keyspace) {
+    for keyspace in state.schema().keyspaces() {
+        for table in state.schema().tables_in(keyspace) {
             let keyspace = keyspace.name.as_str();
             let table = &**table;
             all.insert((keyspace, table.name.as_str()), (table, None));
@@ -193,7 +193,7 @@ fn tables(state: &ClusterState) -> BTreeMap<(&str, &str), TableOrView<'_>> {
 /// The options as text. The factors also change with the ring, in a keyspace that has a replica in every zone.
 fn keyspace_options(state: &ClusterState, keyspace: &Keyspace) -> String {
     let factors = routing_factors(state.ring(), keyspace).into_iter().map(|(region, n)| format!("{region} = {n}"));
-    let inert = state.keyspace_options(keyspace.id).into_iter().flatten().map(spelling::inert_option);
+    let inert = state.schema().keyspace_options(keyspace.id).into_iter().flatten().map(spelling::inert_option);
     let simple = is_simple(state, keyspace).then(|| "simple".to_owned());
     factors.chain(inert).chain(simple).collect::<Vec<_>>().join(", ")
 }

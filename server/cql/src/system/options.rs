@@ -40,7 +40,7 @@ pub(crate) fn factors(ring: &Ring, keyspace: Option<&Keyspace>) -> Factors {
 /// Whether a keyspace is shown with SimpleStrategy. That requires a single region, where drivers compute the same
 /// replicas with either strategy.
 pub(super) fn is_simple(state: &ClusterState, keyspace: &Keyspace) -> bool {
-    state.keyspace_options(keyspace.id).is_some_and(spelling::has_simple_strategy)
+    state.schema().keyspace_options(keyspace.id).is_some_and(spelling::has_simple_strategy)
         && state.ring().region_names().count() == 1
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn strategy(state: &ClusterState, keyspace: Option<&Keyspace>, factor
 
 /// The value of `durable_writes`, which has no effect.
 pub(crate) fn durable_writes(state: &ClusterState, keyspace: Option<&Keyspace>) -> bool {
-    let options = keyspace.and_then(|keyspace| state.keyspace_options(keyspace.id));
+    let options = keyspace.and_then(|keyspace| state.schema().keyspace_options(keyspace.id));
     options.and_then(|options| scalar(options, "durable_writes")).is_none_or(is_true)
 }
 

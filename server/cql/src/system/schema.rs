@@ -207,7 +207,7 @@ fn columns(table: &Table) -> Vec<Fields> {
 }
 
 fn dropped(state: &ClusterState, table: &Table) -> Vec<Fields> {
-    let rows = state.dropped_columns(table).iter().map(|column| {
+    let rows = state.schema().dropped_columns(table).iter().map(|column| {
         vec![
             ("column_name", text(&column.name)),
             ("dropped_time", Value::Integer(column.at_us.div_euclid(1_000))),

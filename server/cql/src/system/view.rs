@@ -54,7 +54,7 @@ impl<'a> Kind<'a> {
 /// The visible keyspaces, by ascending name.
 pub(crate) fn keyspaces<'a>(state: &'a ClusterState, viewer: &dyn Viewer) -> Vec<KeyspaceView<'a>> {
     let is_visible = |name: &str| !catalog::is_keyspace(name) && viewer.sees(Object::Keyspace(name));
-    let visible = state.keyspaces().filter(|keyspace| is_visible(&keyspace.name));
+    let visible = state.schema().keyspaces().filter(|keyspace| is_visible(&keyspace.name));
     let mut views: Vec<_> = visible.map(|keyspace| user_keyspace(state, keyspace, viewer)).collect();
     views.extend(catalog::KEYSPACES.into_iter().filter(|name| catalog::is_computed(state, name)).map(system_keyspace));
     views.cold_sort_by_key(|view| view.name);
@@ -71,14 +71,15 @@ pub(super) fn system_keyspace<'a>(name: &'static str) -> KeyspaceView<'a> {
 fn user_keyspace<'a>(state: &'a ClusterState, keyspace: &'a Keyspace, viewer: &dyn Viewer) -> KeyspaceView<'a> {
     let name = keyspace.name.as_str();
     let sees_all = viewer.sees_all_of(&keyspace.name);
-    let tables = state.tables_in(keyspace).filter(|table| sees_all || viewer.sees(Object::Table(name, &table.name)));
+    let tables =
+        state.schema().tables_in(keyspace).filter(|table| sees_all || viewer.sees(Object::Table(name, &table.name)));
     let tables: Vec<&Table> = tables.map(|table| &**table).collect();
 
     let is_used = |wanted: &UserType| {
         let mut is_wanted = |ty: &Type| matches!(ty, Type::User { definition, .. } if definition.name == wanted.name);
         tables.iter().flat_map(|table| &table.columns).any(|column| column.ty.any(&mut is_wanted))
     };
-    let types = state.types().map(|definition| &**definition);
+    let types = state.schema().types().map(|definition| &**definition);
     let types = types.filter(|definition| definition.keyspace == name && (sees_all || is_used(definition))).collect();
 
     KeyspaceView { name, kind: Kind::User(keyspace), types, tables }

@@ -17,7 +17,7 @@ const SUPERUSER: Permit = Permit { permission: Permission::Right(Right::Admin), 
 /// For a permit on a view: the view's table, and whether `role` has the permission on that.
 fn on_table_of_view(state: &ClusterState, role: &str, permit: &Permit) -> Option<(String, bool)> {
     let Scope::Table(keyspace, name) = &permit.scope else { return None };
-    let (table, _) = state.view_named(keyspace, name)?;
+    let (table, _) = state.schema().view_named(keyspace, name)?;
     let is_held = state.rights(role)?.has(permit.permission, Object::Table(keyspace, &table.name));
     Some((format!("{keyspace}.{}", table.name), is_held))
 }
@@ -206,7 +206,7 @@ impl StatementAdmin {
     async fn grant_to_role(&self, call: &Call, name: &str, permits: Vec<Permit>) -> Result<Vec<String>> {
         self.require_admin(call)?;
         let is_on_view = |it: &Permit| match &it.scope {
-            Scope::Table(keyspace, name) => self.cluster.log.state().view_named(keyspace, name).is_some(),
+            Scope::Table(keyspace, name) => self.cluster.log.state().schema().view_named(keyspace, name).is_some(),
             _ => false,
         };
         if permits.iter().any(is_on_view) {

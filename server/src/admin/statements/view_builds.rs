@@ -48,7 +48,7 @@ pub(in crate::admin) async fn own(cluster: &Cluster) -> Result<v1::BuiltViewList
     let list = move || {
         let mut views = Vec::new();
         for (id, name) in indexes::built(shared.replica.store()) {
-            if state.table(id).is_some_and(|table| table.options.views.iter().any(|view| view.name == name)) {
+            if state.schema().table(id).is_some_and(|table| table.options.views.iter().any(|view| view.name == name)) {
                 views.push(v1::BuiltView { table: convert::table_id(id), name });
             }
         }

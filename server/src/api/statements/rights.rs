@@ -52,7 +52,7 @@ impl Intent {
 
         let tables = statement::named_tables(state, keyspace, text);
         let denial = tables.iter().find_map(|(right, keyspace, name)| {
-            let base = state.view_named(keyspace, name).map_or(name, |(table, _)| &table.name);
+            let base = state.schema().view_named(keyspace, name).map_or(name, |(table, _)| &table.name);
             self.require(call, *right, keyspace, self.name_to_check(call, keyspace, name, base)).err()
         });
         denial.unwrap_or(error)

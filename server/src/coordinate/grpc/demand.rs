@@ -47,7 +47,7 @@ impl Demand for Operation {
     fn tables<'a>(&'a self, state: &'a ClusterState) -> Vec<(&'a str, &'a str)> {
         let names = |reference: &Option<v1::TableRef>| {
             let table = table::find(state, reference.as_ref()?)?;
-            Some((state.keyspace(table.keyspace)?.name.as_str(), table.name.as_str()))
+            Some((state.schema().keyspace(table.keyspace)?.name.as_str(), table.name.as_str()))
         };
         let written = |mutations: &[v1::Mutation]| mutations.iter().filter_map(|part| names(&part.table)).collect();
         match self {

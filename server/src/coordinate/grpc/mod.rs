@@ -86,7 +86,8 @@ impl Admitted {
 
     fn subject(&self, state: &ClusterState) -> Option<Subject> {
         let (keyspace, table) = self.operation.tables(state).into_iter().next()?;
-        let (keyspace, table) = (state.keyspace_named(keyspace)?, state.table_named(keyspace, table)?);
+        let (keyspace, table) =
+            (state.schema().keyspace_named(keyspace)?, state.schema().table_named(keyspace, table)?);
         Some(Subject::Rpc(Rpc::of(&self.operation)?, keyspace.clone(), table.clone()))
     }
 }

@@ -15,9 +15,10 @@ pub(super) fn resolve(state: &Arc<ClusterState>, reference: Option<&v1::TableRef
     let Some(reference) = reference else {
         return Err(v1::Error::invalid(v1::InvalidDetail::new("the request names no table")));
     };
-    let found = find(state, reference).and_then(|table| Some((table, state.keyspace(table.keyspace)?)));
+    let found = find(state, reference).and_then(|table| Some((table, state.schema().keyspace(table.keyspace)?)));
     let Some((table, keyspace)) = found else {
-        let has_keyspace = reference.keyspace.is_empty() || state.keyspace_named(&reference.keyspace).is_some();
+        let has_keyspace =
+            reference.keyspace.is_empty() || state.schema().keyspace_named(&reference.keyspace).is_some();
         let reason = if has_keyspace { "there is no such table" } else { "there is no such keyspace" };
         return Err(v1::Error::not_found(v1::InvalidDetail::new(reason).table(&reference.keyspace, &reference.name)));
     };
@@ -43,8 +44,8 @@ pub(super) fn resolve(state: &Arc<ClusterState>, reference: Option<&v1::TableRef
 /// The table with these names, or with this id if the reference has no names.
 pub(super) fn find<'a>(state: &'a ClusterState, reference: &v1::TableRef) -> Option<&'a Arc<Table>> {
     match reference.keyspace.is_empty() && reference.name.is_empty() {
-        true => state.table(schema::table_id_to_model(&reference.id).ok().filter(|id| !id.is_internal())?),
-        false => state.table_named(&reference.keyspace, &reference.name),
+        true => state.schema().table(schema::table_id_to_model(&reference.id).ok().filter(|id| !id.is_internal())?),
+        false => state.schema().table_named(&reference.keyspace, &reference.name),
     }
 }
 

@@ -62,7 +62,7 @@ impl Forwarded {
     /// Whether the write requires a table ID, or a version of it, that `state` has yet to learn of.
     pub(in crate::coordinate) fn is_ahead_of(&self, state: &ClusterState) -> bool {
         let (Some(named), Some(id)) = (self.table(), self.table_id()) else { return false };
-        state.table(id).map_or_else(|| !state.is_dropped(id), |table| named.version > table.version)
+        state.schema().table(id).map_or_else(|| !state.is_dropped(id), |table| named.version > table.version)
     }
 
     /// The ID of the table, if the write requires one.

@@ -103,7 +103,7 @@ impl Asking {
     }
 
     fn table(&self, name: &str) -> &Table {
-        self.state.table_named("all", name).unwrap()
+        self.state.schema().table_named("all", name).unwrap()
     }
 }
 

@@ -15,7 +15,7 @@ use crate::memory::Meter;
 /// The number of rows that a scan including `replica` finds.
 async fn scan(site: &Site, replica: u32) -> Result<usize, Code> {
     let state = site.lane.shared().cluster.load_full();
-    let table = TableView::of(&state, state.table_named("all", "t").unwrap().id).unwrap();
+    let table = TableView::of(&state, state.schema().table_named("all", "t").unwrap().id).unwrap();
     let account = Meter::default().account(site.lane.shared().admission.memory()).clone();
     let reader = FragmentReader { lane: site.lane.clone(), caller: Caller::default(), account };
 

@@ -40,8 +40,8 @@ const LONG: Duration = Duration::from_secs(15);
 /// A key of keyspace `two` that the node under test holds no copy of.
 fn foreign_key(site: &Site) -> i64 {
     let state = site.lane.shared().cluster.load_full();
-    let keyspace = state.keyspace_named("two").unwrap();
-    let table = state.table_named("two", "t").unwrap();
+    let keyspace = state.schema().keyspace_named("two").unwrap();
+    let table = state.schema().table_named("two", "t").unwrap();
     let is_foreign = |id: &i64| {
         let key = trefoil_convert::key::partition_key(site::key(*id), table).unwrap();
         !state.ring().replicas(keyspace, key.token()).contains(site::OWN)
@@ -254,7 +254,7 @@ async fn mutations_of_one_partition_are_one_write_however_they_name_it() {
     let mut raw = site::mutation("all", 1, "b");
     raw.partition = vec![v1::Value { kind: Some(v1::value::Kind::Raw(vec![0, 0, 0, 1].into())) }];
     let mut with_id = site::mutation("all", 1, "c");
-    let id = site.lane.shared().cluster.load().table_named("all", "t").unwrap().id;
+    let id = site.lane.shared().cluster.load().schema().table_named("all", "t").unwrap().id;
     with_id.table.as_mut().unwrap().id = trefoil_proto::convert::schema::table_id(id);
     let mut wrong = site::mutation("all", 1, "d");
     wrong.partition.clear();

@@ -175,7 +175,7 @@ impl Site {
     /// of its own.
     pub fn page(&self, row: i64, timestamp: i64, value: &str) -> v1::ReplicaPage {
         let state = self.lane.shared().cluster.load_full();
-        let table = state.table_named("all", "t").unwrap();
+        let table = state.schema().table_named("all", "t").unwrap();
         let key = trefoil_convert::key::partition_key(key(row), table).unwrap();
         let stamp = Stamp(1);
         let default_timestamp = Some(Timestamp(timestamp));
@@ -209,7 +209,7 @@ impl Site {
         let cluster = self.lane.shared().identity.cluster;
         let next = state(cluster, &addresses, ["eu", "us", "us"], &[("far", "us", 2)]);
         self.lane.shared().replica.store().table_lifecycle().set_tables(&specs(&next)).unwrap();
-        self.lane.shared().replica.store().indexer().set_indexes(next.tables());
+        self.lane.shared().replica.store().indexer().set_indexes(next.schema().tables());
         self.lane.shared().cluster.store(Arc::new(next));
     }
 
@@ -222,7 +222,7 @@ impl Site {
     pub fn apply(&self, entry: &Entry) {
         let next = self.after(entry);
         self.lane.shared().replica.store().table_lifecycle().set_tables(&specs(&next)).unwrap();
-        self.lane.shared().replica.store().indexer().set_indexes(next.tables());
+        self.lane.shared().replica.store().indexer().set_indexes(next.schema().tables());
         self.lane.shared().cluster.store(Arc::new(next));
     }
 }
@@ -286,7 +286,7 @@ fn store(state: &ClusterState) -> Store {
         opening_threads: None,
     };
     let store = Store::open(Arc::new(MemoryVfs::new()), options, identity(state), &specs(state)).unwrap();
-    store.indexer().set_indexes(state.tables());
+    store.indexer().set_indexes(state.schema().tables());
     store
 }
 

@@ -127,7 +127,7 @@ fn combine(state: &ClusterState, mut nodes: Vec<v1::NodeDrill>) -> v1::DrillRepo
     let mut by_keyspace: BTreeMap<KeyspaceId, BTreeSet<NodeId>> = BTreeMap::new();
     let named = by_id.into_iter().filter_map(|(id, all)| {
         let (keyspace, table) = table_name(state, id)?;
-        let keyspace_id = state.table(id)?.keyspace;
+        let keyspace_id = state.schema().table(id)?.keyspace;
         let holders = by_keyspace.entry(keyspace_id).or_insert_with(|| holders(state, keyspace_id));
         // Each node proves only its own vnodes, so the oldest proof counts. `None` sorts first.
         let times = holders.intersection(&answered).map(|node| proofs.get(&(id, *node)).copied());
@@ -143,7 +143,7 @@ fn combine(state: &ClusterState, mut nodes: Vec<v1::NodeDrill>) -> v1::DrillRepo
 /// The replicas of all vnodes of a keyspace.
 fn holders(state: &ClusterState, keyspace: KeyspaceId) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
-    if let Some(keyspace) = state.keyspace(keyspace) {
+    if let Some(keyspace) = state.schema().keyspace(keyspace) {
         for vnode in state.ring().vnodes() {
             nodes.extend(state.ring().replicas_of(keyspace, vnode).nodes.iter().map(|replica| replica.node));
         }

@@ -139,7 +139,7 @@ fn own_vnodes(
     let survives = |node: &NodeId| ring.node(*node).is_some_and(|node| node.zone.region != request.region);
 
     let mut held = BTreeMap::new();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         for vnode in ring.vnodes() {
             let replicas = ring.replicas_of(keyspace, vnode).nodes;
             let survivors: Vec<NodeId> = replicas.iter().map(|replica| replica.node).filter(survives).collect();

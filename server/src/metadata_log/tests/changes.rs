@@ -73,7 +73,8 @@ async fn settle(nodes: &Nodes, running: &[u32], voters: &[u32]) {
     while !logs.iter().all(is_settled) {
         let describe = |log: &Arc<RaftLog>| {
             let (state, raft) = (log.state(), log.raft().map(|raft| raft.metrics().borrow_watched().to_string()));
-            let (plan, own) = (state.plan().map(|plan| plan.id), state.ring().node(log.me()).map(|node| node.state));
+            let (plan, own) =
+                (state.topology().plan().map(|plan| plan.id), state.ring().node(log.me()).map(|node| node.state));
             let (me, epoch, waits) = (log.me(), state.epoch(), log.recovery());
             format!("\n{me} {own:?} at {epoch}, plan {plan:?}: {:?} {waits:?} {raft:?}", state.voter_sets())
         };

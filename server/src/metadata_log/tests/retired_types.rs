@@ -33,7 +33,7 @@ fn run(script: &str) -> (ClusterState, RetiredTypes) {
 }
 
 fn change_of_v((state, retired): &(ClusterState, RetiredTypes)) -> Option<u64> {
-    let table = state.table_named("ks", "t").unwrap();
+    let table = state.schema().table_named("ks", "t").unwrap();
     retired.change_of("ks", table, &table.columns[1])
 }
 

@@ -64,6 +64,6 @@ fn danger(node: NodeId, own: &ClusterState, record: &NodeRecord) -> Option<Strin
     let is_source = ring
         .vnodes()
         .filter(|vnode| ring.phase(*vnode).is_moving())
-        .any(|vnode| own.keyspaces().any(|keyspace| ring.old_replicas_of(keyspace, vnode).contains(node)));
+        .any(|vnode| own.schema().keyspaces().any(|keyspace| ring.old_replicas_of(keyspace, vnode).contains(node)));
     is_source.then(|| "it stopped while its vnodes were moving".to_owned())
 }

@@ -91,7 +91,7 @@ fn spec(id: TableId, keyspace: KeyspaceId, live: Option<LiveColumns>) -> TableSp
 impl History {
     pub(super) fn new(seed: u64) -> History {
         let (vfs, state) = (Arc::new(MemoryVfs::new()), cluster(&[("eu", "a")]));
-        let keyspace = state.table(TABLE).unwrap().keyspace;
+        let keyspace = state.schema().table(TABLE).unwrap().keyspace;
         let identity = Identity { cluster: state.cluster(), node: NODE, vnode_bits: state.ring().vnode_bits() };
         let options = StoreOptions {
             directory: "/node".into(),

@@ -38,7 +38,9 @@ impl Scope {
     pub fn covers(self, other: Scope, state: &ClusterState) -> bool {
         match (self, other) {
             (Scope::All, _) => true,
-            (Scope::Keyspace(id), Scope::Table(table)) => state.table(table).is_some_and(|table| table.keyspace == id),
+            (Scope::Keyspace(id), Scope::Table(table)) => {
+                state.schema().table(table).is_some_and(|table| table.keyspace == id)
+            }
             (scope, other) => scope == other,
         }
     }
@@ -48,9 +50,9 @@ impl Scope {
         let concerned = move |keyspace: &&Keyspace| match self {
             Scope::All => true,
             Scope::Keyspace(id) => keyspace.id == id,
-            Scope::Table(table) => state.table(table).is_some_and(|table| table.keyspace == keyspace.id),
+            Scope::Table(table) => state.schema().table(table).is_some_and(|table| table.keyspace == keyspace.id),
         };
-        state.keyspaces().map(|keyspace| &**keyspace).filter(concerned)
+        state.schema().keyspaces().map(|keyspace| &**keyspace).filter(concerned)
     }
 
     pub(super) fn put(self, out: &mut Vec<u8>) {

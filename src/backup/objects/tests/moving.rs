@@ -60,7 +60,7 @@ fn coverage(taken: &ClusterState, state: &ClusterState) -> Coverage {
 /// The restorable time if the logs of nodes 1 to 6 are closed through `closed`.
 fn reach(taken: &ClusterState, state: &ClusterState, closed: [i64; 6]) -> Option<Stamp> {
     let closed = (1..).map(NodeId).zip(closed.map(Stamp)).collect();
-    KeyspaceReach::covered(state, state.keyspace(SLICE.0).unwrap(), &closed, &coverage(taken, state)).through()
+    KeyspaceReach::covered(state, state.schema().keyspace(SLICE.0).unwrap(), &closed, &coverage(taken, state)).through()
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn the_recovery_point_judges_one_vnode_of_each_kind_and_equals_that_of_all() {
                     FollowedBackup { backup: BACKUP, scope: Scope::All, logs: closed.iter().map(cursor).collect() };
 
                 let found = cache.restorable(&[followed], &[(BACKUP, coverage.clone())].into(), state);
-                let all = KeyspaceReach::covered(state, state.keyspace(SLICE.0).unwrap(), &closed, &coverage);
+                let all = KeyspaceReach::covered(state, state.schema().keyspace(SLICE.0).unwrap(), &closed, &coverage);
                 assert_eq!(found[0].through(), all.through());
             }
             cache.judged_vnodes()
@@ -137,7 +137,7 @@ fn only_a_backup_in_joint_outlasts_the_old_replicas() {
     let closed = [10, 10, 10, 20, 20, 20];
     assert_eq!([&joint, &done].map(|state| reach(&learn, state, closed)), [Some(Stamp(10)), None]);
     assert_eq!([&joint, &done].map(|state| reach(&joint, state, closed)), [Some(Stamp(20)); 2]);
-    let mut replicas = coverage(&joint, &done).replicas(&done, done.keyspace(SLICE.0).unwrap(), SLICE.1);
+    let mut replicas = coverage(&joint, &done).replicas(&done, done.schema().keyspace(SLICE.0).unwrap(), SLICE.1);
     replicas.sort_unstable();
     assert_eq!(replicas, [4, 5, 6].map(|node| (NodeId(node), true)), "former holders are not read");
 }

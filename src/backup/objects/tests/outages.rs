@@ -45,7 +45,8 @@ impl Archive {
         let (state, mut writes) = (state(Level::TWO), ArchivedWrites::default());
         let (mut closed, mut newest) = (BTreeMap::new(), Stamp(0));
         for (node, (first_s, end_s)) in (1..).map(NodeId).zip(firsts_s.into_iter().zip(ends_s)) {
-            let held = || state.keyspaces().filter(|keyspace| state.ring().is_holder(keyspace, Vnode(0), node));
+            let held =
+                || state.schema().keyspaces().filter(|keyspace| state.ring().is_holder(keyspace, Vnode(0), node));
             let chunk = |made_s: i64| PieceHead {
                 told: at_s(made_s - behind_s),
                 made_at: at_s(made_s),
@@ -59,7 +60,8 @@ impl Archive {
             closed.insert(node, log.last().unwrap().told);
             newest = newest.max(log.last().unwrap().made_at);
         }
-        let keyspaces = state.keyspaces().map(|keyspace| KeyspaceReach::of(&state, keyspace, &closed)).collect();
+        let keyspaces =
+            state.schema().keyspaces().map(|keyspace| KeyspaceReach::of(&state, keyspace, &closed)).collect();
         Archive { keyspaces, writes, newest }
     }
 

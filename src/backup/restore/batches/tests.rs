@@ -51,8 +51,8 @@ impl World {
         let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
         let first = birth_at(&birth, Level::THREE).unwrap();
         let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
-        let id = TableId::internal(state.table(TABLE).unwrap().keyspace, InternalTable::Batches);
-        let batches = Table::clone(state.table(id).unwrap());
+        let id = TableId::internal(state.schema().table(TABLE).unwrap().keyspace, InternalTable::Batches);
+        let batches = Table::clone(state.schema().table(id).unwrap());
         let (mut mutation, mut part) = (Mutation::new(TABLE, key()), Vec::new());
         mutation.deletion = Some(Deletion { timestamp: BEGAN.timestamp(), ldt_s: BEGAN.seconds() });
         encode_mutation(&mutation, &mut part);

@@ -110,7 +110,7 @@ fn open(state: &ClusterState, node: NodeId, keyspace: KeyspaceId) -> Store {
 impl World {
     fn new(copies: u32) -> World {
         let state = Arc::new(cluster(copies));
-        let keyspace = state.table(TABLE).unwrap().keyspace;
+        let keyspace = state.schema().table(TABLE).unwrap().keyspace;
         World {
             stores: ALL.into_iter().map(|node| (node, open(&state, node, keyspace))).collect(),
             state,
@@ -349,7 +349,7 @@ fn late_duplicates_and_old_repair_data_do_not_revive_rows_that_the_supplier_has_
 #[test]
 fn a_vnode_without_a_replica_in_the_first_zone_is_supplied_by_the_next() {
     let mut world = World::new(2);
-    while world.state.ring().is_replica(world.state.keyspace(world.keyspace).unwrap(), world.vnode(), A) {
+    while world.state.ring().is_replica(world.state.schema().keyspace(world.keyspace).unwrap(), world.vnode(), A) {
         world.partition += 1;
     }
     world.write(1, &[B, C]);
@@ -430,8 +430,8 @@ fn uncompared_vnodes_and_tables_under_restore_are_not_borrowed() {
     assert!(world.marks[&B].suppliers().is_empty());
 
     let (mut world, id) = (World::new(3), TableId(Uuid::from_u128(8)));
-    let table = Table { id, name: "again".to_owned(), ..Table::clone(world.state.table(TABLE).unwrap()) };
-    let next_column = world.state.next_column(TABLE).unwrap().0;
+    let table = Table { id, name: "again".to_owned(), ..Table::clone(world.state.schema().table(TABLE).unwrap()) };
+    let next_column = world.state.schema().next_column(TABLE).unwrap().0;
     let tables = vec![RestoredTable { keyspace: "ks".to_owned(), table, next_column }];
     let (restore, plan) = (Uuid::from_u128(9), Default::default());
     world.change(&Entry::from(RestoreBegun { restore, plan, keyspaces: vec![], types: vec![], tables }));

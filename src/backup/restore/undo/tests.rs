@@ -89,8 +89,9 @@ fn removal(before: &ClusterState, after: &ClusterState) -> Removal {
 }
 
 fn planned(before: &ClusterState, here: &ClusterState) -> Result<UndoPlan, MergeError> {
-    let table = Table { id: CREATED, ..Table::clone(before.table(OLD).unwrap()) };
-    let tables = vec![RestoredTable { keyspace: "ks".into(), table, next_column: before.next_column(OLD).unwrap().0 }];
+    let table = Table { id: CREATED, ..Table::clone(before.schema().table(OLD).unwrap()) };
+    let tables =
+        vec![RestoredTable { keyspace: "ks".into(), table, next_column: before.schema().next_column(OLD).unwrap().0 }];
     let keyspaces = vec![("ks".to_owned(), BTreeMap::new())];
     let restore = RestoreBegun { restore: UNDO, plan: Default::default(), keyspaces, types: Vec::new(), tables };
     UndoPlan::new(restore, BTreeMap::new(), before, here, AT)
@@ -192,7 +193,7 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
     let cancelled = after(&begun, &[Entry::RestoreGivenUp(UNDO), loaded(1), loaded(2)]);
     assert!(
         cancelled.loads().is_undo_cancelled(UNDO)
-            && cancelled.table(LIVE).is_some()
+            && cancelled.schema().table(LIVE).is_some()
             && cancelled.loads().is_under_undo(LIVE)
     );
     plan.begun.restore.restore = Uuid::from_u128(0xee);
@@ -409,7 +410,10 @@ fn a_higher_lateness_does_not_protect_the_tombstones_of_a_replaced_table() {
         assert!(plan.needs_logs(&removal, &here, now, 600 * SECOND));
 
         for state in [&truncated, &lowered, &raised, &here] {
-            claims.add_version(here.table_named("ks", "t").unwrap().id, state.table_named("ks", "t").unwrap());
+            claims.add_version(
+                here.schema().table_named("ks", "t").unwrap().id,
+                state.schema().table_named("ks", "t").unwrap(),
+            );
         }
         plan.purging = claims.purging;
         assert_eq!(plan.purged_tables(&removal, &here, now, 600 * SECOND), ["ks.t"]);
@@ -498,7 +502,7 @@ const REWIND: Uuid = Uuid::from_u128(0xe1);
 
 /// Begins to rewind `ks.t`.
 fn rewind(state: &ClusterState) -> Entry {
-    let live = state.table_named("ks", "t").unwrap();
+    let live = state.schema().table_named("ks", "t").unwrap();
     let tables = vec![RewoundTable {
         keyspace: live.keyspace,
         keyspace_name: "ks".into(),

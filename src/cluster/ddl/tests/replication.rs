@@ -51,7 +51,7 @@ fn a_factor_above_the_zones_is_kept_until_it_is_altered() {
 
         let run = applied(&created, &format!("ALTER {second} ALTER {second}"));
         assert_eq!((shown(&run.state), run.changes), (format!("CREATE {second}"), vec![true, false]));
-        assert_eq!(run.state.keyspace_named("k").unwrap().replication["local"], 1);
+        assert_eq!(run.state.schema().keyspace_named("k").unwrap().replication["local"], 1);
     }
 
     let older = applied(&cluster_at(Level::SIX, &["local/a"]), &format!("CREATE {three}"));

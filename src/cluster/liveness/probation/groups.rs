@@ -30,7 +30,9 @@ impl Groups {
         let ring = state.ring();
         let mut seen = BTreeSet::new();
         let mut sets = BTreeSet::new();
-        for keyspace in state.keyspaces().filter(|it| seen.insert((&it.replication, ring.target_replication(it)))) {
+        for keyspace in
+            state.schema().keyspaces().filter(|it| seen.insert((&it.replication, ring.target_replication(it))))
+        {
             for holders in ring.vnodes().map(|vnode| ring.holders_of(keyspace, vnode)) {
                 for side in [holders.old].into_iter().chain((holders.new != holders.old).then_some(holders.new)) {
                     let replicas: Vec<&Replica> = holders.among(side).collect();

@@ -105,7 +105,7 @@ impl Audit {
         let round = Round::new(own, state.ring().clone(), Hash(session));
         present.cold_sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
 
-        let first = state.keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
+        let first = state.schema().keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
         let witnesses = first.map(|(keyspace, vnode)| {
             let holders = state.ring().holders_of(keyspace, *vnode);
             holders.among(holders.old).map(|replica| replica.node).collect()

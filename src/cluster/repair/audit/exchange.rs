@@ -230,7 +230,8 @@ impl Receiving {
         let mut verdict = Verdict { has_more: compared.has_more, ..Verdict::default() };
         let Some(missing) = compared.missing else { return Ok(verdict) };
 
-        let is_bounded = local.state.table(scope.table).is_some_and(|it| it.options.timestamps == Timestamps::Bounded);
+        let is_bounded =
+            local.state.schema().table(scope.table).is_some_and(|it| it.options.timestamps == Timestamps::Bounded);
         let is_old = content.newest().is_some_and(|newest| newest.0 < local.wall.0.saturating_sub(SETTLED_US));
         let pauses = match standing.is_behind {
             true => GRACE_US.len() + EXTRA_PAUSES_MAX,

@@ -50,7 +50,7 @@ impl Scope {
     /// The bound below which this watermark lets tombstones be purged. In a table that purges by deletion time, no
     /// write timestamp is below it: the age of live data is unknown there.
     pub(super) fn purge_limit(&self, state: &ClusterState, watermark: Stamp) -> Option<Timestamp> {
-        state.table(self.table).filter(|_| watermark.0 > 0).map(|table| state.digest_bound(table, watermark))
+        state.schema().table(self.table).filter(|_| watermark.0 > 0).map(|table| state.digest_bound(table, watermark))
     }
 }
 
@@ -108,7 +108,7 @@ impl Plan {
 
 /// The table, if it exists and all its replicas have loaded it.
 fn auditable(state: &ClusterState, keyspace: KeyspaceId, id: TableId) -> Result<&Table, Unproven> {
-    let table = state.table(id).filter(|table| table.keyspace == keyspace).ok_or(Unproven::Dropped)?;
+    let table = state.schema().table(id).filter(|table| table.keyspace == keyspace).ok_or(Unproven::Dropped)?;
     if !state.loads().is_settled(id) {
         return Err(Unproven::Restoring);
     }
@@ -138,8 +138,11 @@ pub(super) fn plan(state: &ClusterState, task: &AuditTask, wall: Stamp) -> (Plan
     let is_requested =
         |region| task.regions.is_empty() || task.regions.iter().any(|it| ring.region(it) == Some(region));
     let replicas_of = |vnode: Vnode| {
-        let replicas =
-            state.keyspace(task.keyspace).filter(|_| exists(vnode)).map(|it| state.compared_replicas(it, vnode));
+        let replicas = state
+            .schema()
+            .keyspace(task.keyspace)
+            .filter(|_| exists(vnode))
+            .map(|it| state.compared_replicas(it, vnode));
         let replicas = replicas.iter().flat_map(|replicas| &replicas.nodes).filter(|it| is_requested(it.region));
         let mut nodes: Vec<NodeId> = replicas.map(|replica| replica.node).collect();
         nodes.sort_unstable();

@@ -116,10 +116,11 @@ impl Found {
     pub(super) fn add(&mut self, state: &ClusterState, unit: &Finding, at: &Position, ties: Vec<Tie<NodeId>>) {
         let at = at.detached();
         let is_short = at.key_bytes() <= Conflict::KEY_BYTES_MAX;
-        let is_rebuilt = state.table(unit.table).is_some_and(|table| !state.names_tell((table.keyspace, unit.vnode)));
+        let is_rebuilt =
+            state.schema().table(unit.table).is_some_and(|table| !state.names_tell((table.keyspace, unit.vnode)));
 
         for mut tie in ties.into_iter().take(Conflicts::MAX - self.0.len()) {
-            let column = state.table(unit.table).and_then(|table| table.column_by_id(tie.column));
+            let column = state.schema().table(unit.table).and_then(|table| table.column_by_id(tie.column));
             // A rebuilt replica only repeats its source, so a majority of one shows nothing.
             if is_rebuilt && tie.majority.len() == tie.odd.len() + 1 {
                 tie.odd.append(&mut tie.majority);

@@ -25,13 +25,16 @@ impl Checked {
         job: &RepairJob,
         keyspace: KeyspaceId,
     ) -> Vec<(TableId, VnodeSet)> {
-        let tables = state.keyspace(keyspace).map(|keyspace| plan::tables(state, job, keyspace));
+        let tables = state.schema().keyspace(keyspace).map(|keyspace| plan::tables(state, job, keyspace));
         self.unchecked_in(state, tables.unwrap_or_default())
     }
 
     /// Like `unchecked`, for the job's tables in all keyspaces.
     pub(super) fn all_unchecked(&self, state: &ClusterState, job: &RepairJob) -> Vec<(TableId, VnodeSet)> {
-        self.unchecked_in(state, job.tables.iter().copied().filter(|table| state.table(*table).is_some()).collect())
+        self.unchecked_in(
+            state,
+            job.tables.iter().copied().filter(|table| state.schema().table(*table).is_some()).collect(),
+        )
     }
 
     /// The vnodes in which any table is not checked.

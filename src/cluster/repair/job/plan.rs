@@ -9,7 +9,7 @@ use super::VnodeSet;
 
 /// The job's tables in a keyspace that still exist.
 pub(super) fn tables(state: &ClusterState, job: &RepairJob, keyspace: &Keyspace) -> Vec<TableId> {
-    state.tables_in(keyspace).map(|table| table.id).filter(|table| job.tables.contains(table)).collect()
+    state.schema().tables_in(keyspace).map(|table| table.id).filter(|table| job.tables.contains(table)).collect()
 }
 
 /// The keyspaces in which the job has tables, with those tables.
@@ -17,7 +17,7 @@ pub(super) fn keyspaces<'a>(
     state: &'a ClusterState,
     job: &'a RepairJob,
 ) -> impl Iterator<Item = (&'a Keyspace, Vec<TableId>)> {
-    let all = state.keyspaces().map(move |keyspace| (&**keyspace, tables(state, job, keyspace)));
+    let all = state.schema().keyspaces().map(move |keyspace| (&**keyspace, tables(state, job, keyspace)));
     all.filter(|(_, tables)| !tables.is_empty())
 }
 

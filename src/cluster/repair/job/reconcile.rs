@@ -142,7 +142,7 @@ impl Reconcile {
 
         let mut calls = Vec::new();
         for (node, replica) in &mut self.replicas {
-            replica.unconfirmed.retain(|id, vnodes| !vnodes.is_empty() && view.state.keyspace(*id).is_some());
+            replica.unconfirmed.retain(|id, vnodes| !vnodes.is_empty() && view.state.schema().keyspace(*id).is_some());
             if replica.unconfirmed.is_empty() || !is_running {
                 replica.asked_at = None;
             } else if !view.alive.contains(node) {

@@ -18,8 +18,8 @@ const REWOUND: &str = "the table was rewound during the job; run the job again";
 
 /// `keyspace.table`, unless the table was dropped.
 pub(super) fn table_name(state: &ClusterState, table: TableId) -> Option<String> {
-    let table = state.table(table)?;
-    Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
+    let table = state.schema().table(table)?;
+    Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name))
 }
 
 /// The results of a job.

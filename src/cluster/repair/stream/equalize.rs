@@ -276,7 +276,7 @@ impl Walk {
         awaited: Vec<(NodeId, u64)>,
     ) -> Result<Option<Vec<(NodeId, PageReply)>>, CopyError> {
         let replies: Vec<_> = awaited.into_iter().map(|(node, id)| (node, context.calls.take(id))).collect();
-        let table = context.state.table(self.table);
+        let table = context.state.schema().table(self.table);
         let Some(table) = table.filter(|_| replies.iter().all(|(_, reply)| !matches!(reply, Ok(PageReply::Dropped))))
         else {
             self.move_to(None, 0);

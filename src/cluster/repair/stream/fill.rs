@@ -165,7 +165,7 @@ impl Fill {
             return Err(FillError::MetadataBehind(self.survey.epoch));
         }
 
-        while self.survey.tables.keys().next().is_some_and(|table| state.table(*table).is_none()) {
+        while self.survey.tables.keys().next().is_some_and(|table| state.schema().table(*table).is_none()) {
             self.move_to(None);
         }
         let Some((&table, &filter)) = self.survey.tables.first_key_value() else {

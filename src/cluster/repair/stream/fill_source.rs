@@ -82,5 +82,5 @@ impl Source<'_> {
 /// [`COMMIT_WINDOW_US`] below the watermark can still be adopted, and is then committed with its old timestamp.
 pub(super) fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
     let settled = Stamp(purged.0.saturating_sub(COMMIT_WINDOW_US));
-    state.purged_below(state.table(table)?, settled).map(|bound| bound.0)
+    state.purged_below(state.schema().table(table)?, settled).map(|bound| bound.0)
 }

@@ -58,7 +58,7 @@ impl Pull {
             && let Some(summary) = self.offer.files.get(self.next.0 as usize)
         {
             let (file, piece) = self.next;
-            if piece >= summary.pieces || state.table(summary.table).is_none() {
+            if piece >= summary.pieces || state.schema().table(summary.table).is_none() {
                 self.next = (file + 1, 0);
                 continue;
             }
@@ -76,7 +76,7 @@ impl Pull {
 
         let piece = calls.take_bytes(id);
         let file = &self.offer.files[file as usize];
-        let Some(table) = state.table(file.table) else { return Ok(Pulled::Some) };
+        let Some(table) = state.schema().table(file.table) else { return Ok(Pulled::Some) };
         let unreadable = |cause| Fault::Source(CopyError::ReadTable { table: table.name.clone(), node: source, cause });
         let piece = piece.map_err(unreadable)?;
 

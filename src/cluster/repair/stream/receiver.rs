@@ -154,7 +154,7 @@ impl Receiver {
 
     /// Asks every possible source for its status.
     fn ask(&mut self, local: &Local<'_>, state: &ClusterState) -> Transition {
-        let Some(keyspace) = state.keyspace(self.task.keyspace) else { return (Phase::NextBatch, None) };
+        let Some(keyspace) = state.schema().keyspace(self.task.keyspace) else { return (Phase::NextBatch, None) };
 
         let withdrawn = local.store.withdrawn();
         let mut grounds = Grounds::new();
@@ -205,7 +205,8 @@ impl Receiver {
         }
 
         let keyspace = self.task.keyspace;
-        self.tables = state.stored_tables().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
+        self.tables =
+            state.schema().stored_tables().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
         self.calls.epoch = state.epoch();
 
         let survey = Survey::new(local.node, state.ring(), statuses);
@@ -322,7 +323,7 @@ impl Receiver {
     fn copy(&mut self, local: &Local<'_>, state: &ClusterState, mut batch: Batch, stage: Stage) -> Transition {
         let session = stage.session();
         let is_current = |ready: &Ready| state.ring().placement(ready.vnode) == ready.replicas.placement;
-        let is_valid = batch.vnodes.iter().all(is_current) && state.keyspace(self.task.keyspace).is_some();
+        let is_valid = batch.vnodes.iter().all(is_current) && state.schema().keyspace(self.task.keyspace).is_some();
         let advanced = match is_valid {
             true => self.advance(local, state, &mut batch, stage).map_err(Some),
             false => Err(None),
@@ -343,7 +344,7 @@ impl Receiver {
         match fault {
             Some(Fault::Source(reason)) => self.avoid(batch.source, &reason),
             Some(Fault::Local(reason)) => self.give_up(&reason),
-            None if state.keyspace(self.task.keyspace).is_none() => self.queue.clear(),
+            None if state.schema().keyspace(self.task.keyspace).is_none() => self.queue.clear(),
             None => {
                 let changed: Vec<_> = self.queue.extract_if(.., |_, ready| !is_current(ready)).collect();
                 self.fail(changed.into_iter().map(|(vnode, _)| vnode), &Obstacle::Changed.into());
@@ -484,7 +485,7 @@ fn check_offer(state: &ClusterState, batch: &Batch, source: NodeId, offer: &Offe
     }
 
     let lags = |(table, count): (&TableId, &u32)| {
-        state.table(*table).is_some() && state.suspensions().suspension_count(*table) != *count
+        state.schema().table(*table).is_some() && state.suspensions().suspension_count(*table) != *count
     };
     match offer.suspensions.iter().any(lags) {
         true => Err(CopyError::SuspensionUnknown(source)),

@@ -232,7 +232,7 @@ impl Source<'_> {
             };
 
             let summed = sum(self.local, &chunk);
-            if (self.local.state)().table(scope.table).is_none() {
+            if (self.local.state)().schema().table(scope.table).is_none() {
                 answer.sums.push(0);
                 continue;
             }

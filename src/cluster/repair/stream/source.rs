@@ -187,7 +187,7 @@ impl Source<'_> {
         }
 
         let state = (self.local.state)();
-        let tables = state.tables().filter(|table| table.keyspace == self.keyspace);
+        let tables = state.schema().tables().filter(|table| table.keyspace == self.keyspace);
         let suspensions = tables.map(|table| (table.id, state.suspensions().suspension_count(table.id))).collect();
         let summaries = files.iter().map(|file| file.summary.clone()).collect();
         Ok((Offer { session, epoch: state.epoch(), vnodes, suspensions, files: summaries }, files))
@@ -205,7 +205,7 @@ impl Source<'_> {
         let range = (self.local.state)().ring().vnode_bits().range(scope.vnode);
         let command = page_command(scope.table, range, after, limit_bytes.min(PAGE_BYTES_MAX));
         let page = self.local.store.read(&command, Access::Disk);
-        if (self.local.state)().table(scope.table).is_none() {
+        if (self.local.state)().schema().table(scope.table).is_none() {
             return Ok(Reply::of(&PageReply::Dropped));
         }
         let page = page?;

@@ -115,8 +115,8 @@ impl ArchivedPart {
         (batches, clustering): (TableId, &ClusteringKey),
         now: Stamp,
     ) -> bool {
-        let began = state.table(batches).and_then(|batches| logged_at(clustering, batches)).unwrap_or(now);
-        state.table(self.0.table).is_some_and(|table| self.0.is_too_late_in(state, table, began, now))
+        let began = state.schema().table(batches).and_then(|batches| logged_at(clustering, batches)).unwrap_or(now);
+        state.schema().table(self.0.table).is_some_and(|table| self.0.is_too_late_in(state, table, began, now))
     }
 }
 
@@ -131,7 +131,7 @@ pub fn archived_parts(value: Bytes) -> Result<Vec<ArchivedPart>> {
 pub fn open_batches(store: &Store, state: &ClusterState, node: NodeId, now: Stamp) -> Vec<OpenBatch> {
     let ring = state.ring();
     let mut scan = Scan { store, open: Vec::new(), bytes: 0 };
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         let table = TableId::internal(keyspace.id, InternalTable::Batches);
         if !store.has_rows(table) {
             continue;

@@ -291,9 +291,10 @@ impl<H: Host> Context<'_, H> {
     /// The copies of a batch's entry in the keyspaces of its other parts, each with a write like `own`.
     fn copies_of(&self, batch: &Batch<H::Callers>, own: &Part) -> Vec<(Entry, Part)> {
         let mut copies = Vec::new();
-        let mut covered = self.state.table(batch.entry.table).map(|table| vec![table.keyspace]).unwrap_or_default();
+        let mut covered =
+            self.state.schema().table(batch.entry.table).map(|table| vec![table.keyspace]).unwrap_or_default();
         for part in &batch.parts {
-            let Some(table) = self.state.table(part.table).filter(|it| !covered.contains(&it.keyspace)) else {
+            let Some(table) = self.state.schema().table(part.table).filter(|it| !covered.contains(&it.keyspace)) else {
                 continue;
             };
             let Ok(view) = MutationView::new(&part.mutation) else { continue };

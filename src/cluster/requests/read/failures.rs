@@ -76,7 +76,7 @@ impl<H: Host> Reads<'_, '_, H> {
         };
 
         session.refresh(self.node.state);
-        if has_time && self.node.state.table(session.request.table.table.id).is_some() {
+        if has_time && self.node.state.schema().table(session.request.table.table.id).is_some() {
             session.commands -= 1;
             self.run_reads(vec![session]);
         } else {

@@ -139,7 +139,7 @@ impl<H: Host> Reads<'_, '_, H> {
         // Follow changes of the schema.
         session.refresh(self.node.state);
         session.next_column =
-            session.next_column.or_else(|| self.node.state.next_column(session.request.table.table.id));
+            session.next_column.or_else(|| self.node.state.schema().next_column(session.request.table.table.id));
         let remaining = session.request.table.remaining_columns();
         let has_all_columns = remaining.is_none();
         if let Some(remaining) = remaining {
@@ -308,13 +308,14 @@ impl<H: Host> Reads<'_, '_, H> {
         let Some(column) = session.assembler.omitted_column() else { return false };
         let state = self.node.state;
         let resolved = &session.request.table.table;
-        if state.next_column(resolved.id).is_some_and(|next| column >= next) {
+        if state.schema().next_column(resolved.id).is_some_and(|next| column >= next) {
             // After a forced recovery of the metadata, no node may know the column.
             return self.node.host.may_be_outdated(state);
         }
 
         let has_column = |table: &Table| table.columns.iter().any(|it| it.id == column);
-        let was_added = !has_column(resolved) && state.table(resolved.id).is_some_and(|table| has_column(table));
+        let was_added =
+            !has_column(resolved) && state.schema().table(resolved.id).is_some_and(|table| has_column(table));
         was_added && (session.needs_static_row || Some(column) >= session.next_column)
     }
 

@@ -241,8 +241,8 @@ impl<H: Host> Context<'_, H> {
         let own = state.ring().placement(state.ring().vnode_bits().vnode(record.token()));
         self.check_version(record.table(), version, own)?;
 
-        let is_known = |column: ColumnId| state.next_column(record.table()).is_some_and(|next| column < next);
-        let durability = match (state.table(record.table()), dropped) {
+        let is_known = |column: ColumnId| state.schema().next_column(record.table()).is_some_and(|next| column < next);
+        let durability = match (state.schema().table(record.table()), dropped) {
             (Some(table), _) if last_column.is_none_or(is_known) => table.options.durability,
             (None, DroppedTable::Accept) if state.is_dropped(record.table()) => Durability::Commit,
             (None, DroppedTable::Refuse) if state.is_dropped(record.table()) => return Err(Obstacle::stale(own)),
@@ -281,7 +281,7 @@ impl<H: Host> Context<'_, H> {
     /// Checks a read on arrival, and returns the replica's state before the read starts.
     pub(super) fn admit_read(&self, command: &ReadCommand, version: u64) -> Result<AdmittedRead, Obstacle> {
         let own = self.placement_of(&command.target);
-        let table = match self.state.table(command.table) {
+        let table = match self.state.schema().table(command.table) {
             // The sender has applied the swap of a rewind.
             Some(table) if table.is_staged() => return Err(Obstacle::SchemaBehind),
             Some(table) => table,

@@ -62,8 +62,9 @@ impl<H: Host> LocalReplica<'_, '_, H> {
     ) -> (Stamp, Option<Reply>) {
         let state = self.node.state;
         let answer = |reply| (Stamp::default(), Some(reply));
-        let proposals = state.table(table).map(|table| TableId::internal(table.keyspace, InternalTable::Proposals));
-        let Some(proposals) = proposals.and_then(|id| state.table(id)) else { return answer(Reply::Stale(0)) };
+        let proposals =
+            state.schema().table(table).map(|table| TableId::internal(table.keyspace, InternalTable::Proposals));
+        let Some(proposals) = proposals.and_then(|id| state.schema().table(id)) else { return answer(Reply::Stale(0)) };
 
         // A promise must stay below the persisted clock bound, which stands in for it after a restart.
         if self.node.observe(ballot).is_err() || ballot > self.node.stamper.bound() {

@@ -31,7 +31,7 @@ impl<H: Host> SerialOps<'_, '_, H> {
     pub(super) fn current_serial_route(&self, proposer: &mut Running<H>) -> Result<Route, Failure> {
         let table = &mut proposer.request.read.table;
         table.refresh(self.node.state);
-        if self.node.state.table(table.table.id).is_none() {
+        if self.node.state.schema().table(table.table.id).is_none() {
             return Err(Failure::table_dropped());
         }
 

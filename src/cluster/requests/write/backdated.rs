@@ -39,11 +39,11 @@ impl<H: Host> Context<'_, H> {
     pub(in crate::requests) fn is_backdated_unknown(&self, record: &CheckedRecord) -> bool {
         let state = self.state;
         let stamp = record.stamp();
-        let Some(table) = state.table(record.table()).filter(|table| may_be_suspended(table)) else {
+        let Some(table) = state.schema().table(record.table()).filter(|table| may_be_suspended(table)) else {
             return false;
         };
-        let is_known =
-            state.suspensions().knows_backdated(table.id, stamp) || state.precedes_purge_rule(table.id, stamp);
+        let is_known = state.suspensions().knows_backdated(table.id, stamp)
+            || state.purge_rules().precedes_purge_rule(table.id, stamp);
         let Some(limit) = state.backdated_below(table, stamp).filter(|_| !is_known && record.paxos_tag().is_none())
         else {
             return false;

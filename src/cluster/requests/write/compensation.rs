@@ -23,7 +23,7 @@ wire_struct!(Compensation { reversal, suspension });
 impl Compensation {
     /// Whether a write with this lowest timestamp cannot bring back a row whose deletion was purged.
     pub fn is_safe(&self, state: &ClusterState, table: TableId, oldest: Timestamp, now: Stamp) -> bool {
-        let Some(known) = state.table(table).filter(|it| it.options.purge_by == PurgeBy::Timestamp) else {
+        let Some(known) = state.schema().table(table).filter(|it| it.options.purge_by == PurgeBy::Timestamp) else {
             return false;
         };
         let is_held = state.suspensions().suspended(table).is_some()

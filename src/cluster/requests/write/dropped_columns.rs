@@ -16,7 +16,7 @@ use crate::requests::operation::TableView;
 
 /// Whether replicas with this metadata refuse a coordinator's record.
 pub(in crate::requests) fn writes_dropped_column(state: &ClusterState, record: &CheckedRecord) -> bool {
-    let Some(live) = state.live_columns(record.table()) else { return false };
+    let Some(live) = state.schema().live_columns(record.table()) else { return false };
     matches!(record.kind(), RecordKind::Named(_))
         && record.mutation().is_ok_and(|mutation| has_other_column(mutation, &live))
 }
@@ -37,7 +37,7 @@ impl TableView {
     }
 
     fn altered_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Table> {
-        state.table(self.table.id).map(|table| &**table).filter(|table| table.version > self.table.version)
+        state.schema().table(self.table.id).map(|table| &**table).filter(|table| table.version > self.table.version)
     }
 }
 
@@ -45,9 +45,9 @@ impl TableView {
 /// complete an open proposal or batch.
 pub(in crate::requests) fn without_dropped_columns(state: &ClusterState, mutation: &Bytes) -> Option<Bytes> {
     let view = MutationView::new(mutation).ok()?;
-    let live = state.live_columns(view.table)?;
+    let live = state.schema().live_columns(view.table)?;
     // A column that this node does not know yet is not dropped.
-    let knows_all = view.check().ok()? < state.next_column(view.table);
+    let knows_all = view.check().ok()? < state.schema().next_column(view.table);
 
     (knows_all && has_other_column(view, &live)).then(|| retain(mutation, &live).ok()).flatten()
 }

@@ -68,7 +68,7 @@ impl<H: Host> Context<'_, H> {
 
     /// Finds the replica that currently has `target`'s role. An error is the final outcome of the hint.
     pub fn route_hint(&self, target: NodeId, place: Place, hint: &Hint) -> Result<RoutedHint, Outcome> {
-        let keyspace = self.state.keyspace(hint.keyspace).map(|keyspace| &**keyspace);
+        let keyspace = self.state.schema().keyspace(hint.keyspace).map(|keyspace| &**keyspace);
         let node = route::destination(self.state.ring(), keyspace, hint.vnode, target, self.host.id());
         let record = CheckedRecord::trusted(hint.record.clone()).map_err(|_| Outcome::Unacceptable)?;
         if self.host.whereabouts(&record, node) == Whereabouts::There {
@@ -139,8 +139,8 @@ impl<H: Host> Replicator<'_, '_, H> {
     fn rescue_late_hint(&mut self, hint: HintInFlight) -> Result<(), Outcome> {
         let host = &self.node.host;
         let state = self.node.state;
-        let table = state.table(hint.record.table()).ok_or(Outcome::TooLate)?;
-        let keyspace = state.keyspace(table.keyspace).ok_or(Outcome::TooLate)?;
+        let table = state.schema().table(hint.record.table()).ok_or(Outcome::TooLate)?;
+        let keyspace = state.schema().keyspace(table.keyspace).ok_or(Outcome::TooLate)?;
         let route = Route::of(state.ring(), keyspace, hint.vnode);
         // A vnode leaves a node only when the new replicas have all the data that the node had.
         if !route.has(route.counted(), host.id()) {

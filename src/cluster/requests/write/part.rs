@@ -139,7 +139,7 @@ impl SalvageObstacle {
     /// Judges an encoded mutation of the table `view`, whose vnode is purged through `purged`.
     pub fn of(view: &TableView, mutation: Bytes, logged_at: Stamp, purged: Stamp) -> Result<Option<SalvageObstacle>> {
         let part = Part::check(mutation, Consistency::One, logged_at, Instant(0))?;
-        let next_column = view.state.next_column(part.table);
+        let next_column = view.state.schema().next_column(part.table);
         if part.last_column.is_some_and(|last| next_column.is_none_or(|next| last >= next)) {
             return Ok(Some(SalvageObstacle::UnknownColumn));
         }
@@ -229,7 +229,7 @@ impl<H: Host> SerialOps<'_, '_, H> {
     pub(in crate::requests) fn write_part_here(&mut self, part: Part, caller: Caller<H::Callers>) {
         let state = self.node.state;
         let node = &mut *self.node;
-        let is_known = |column: ColumnId| state.next_column(part.table).is_some_and(|next| column < next);
+        let is_known = |column: ColumnId| state.schema().next_column(part.table).is_some_and(|next| column < next);
         let Some(table) = TableView::of(state, part.table).filter(|_| part.last_column.is_none_or(is_known)) else {
             let failure =
                 if state.is_dropped(part.table) { Failure::table_dropped() } else { Failure::schema_behind() };

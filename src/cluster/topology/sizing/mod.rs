@@ -245,7 +245,10 @@ fn is_current(Situation { state, observations, .. }: Situation, node: NodeId) ->
 /// Whether aborting the running plan would keep the last copy of every vnode.
 fn may_abort(Situation { state, alive, observations, .. }: Situation) -> bool {
     let abort = |plan: &Plan| Entry::Topology(TopologyChange::Abort { plan: plan.id });
-    state.plan().is_some_and(|plan| LastCopies::discarded_by(state, &abort(plan), alive, observations).is_none())
+    state
+        .topology()
+        .plan()
+        .is_some_and(|plan| LastCopies::discarded_by(state, &abort(plan), alive, observations).is_none())
 }
 
 /// How long a spare may be silent before it retires. `None` if it is alive, or never retires.

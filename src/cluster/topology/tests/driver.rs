@@ -55,9 +55,9 @@ fn barriers_overlap_and_hold_until_the_latest_clock_is_reconciled() {
     waits_only_for(&linger(&mut world, progress_of(6, |it| it.reconciled = Stamp(0))), 6, Wait::Barrier);
     waits_only_for(&linger(&mut world, progress_of(4, |it| it.awaits_backup = true)), 4, Wait::Backup);
     assert_eq!(world.count(Phase::Joint), VNODES / 2);
-    world.change(TopologyChange::SkipBackup { plan: world.state.plan().unwrap().id }).unwrap();
+    world.change(TopologyChange::SkipBackup { plan: world.state.topology().plan().unwrap().id }).unwrap();
     linger(&mut world, progress_of(4, |it| it.awaits_backup = true));
-    assert_eq!(world.state.ended_plan().unwrap().outcome, PlanOutcome::Finished);
+    assert_eq!(world.state.topology().ended_plan().unwrap().outcome, PlanOutcome::Finished);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn an_abort_keeps_the_vnodes_that_have_moved() {
     world.run_until(|world| world.count(Phase::Done) > VNODES / 2);
     let moved = world.count(Phase::Done) - VNODES / 2;
     world.abort();
-    assert_eq!((world.state.plan(), world.owned(4), world.state_of(4)), (None, moved, NodeState::Serving));
+    assert_eq!((world.state.topology().plan(), world.owned(4), world.state_of(4)), (None, moved, NodeState::Serving));
 }
 
 #[test]
@@ -123,12 +123,12 @@ fn an_abort_reverses_a_change_of_zones_and_replication() {
     world.start(&Goal { replication, ..adding([4]) });
     world.run_until(|world| world.count(Phase::Done) > 0);
     world.abort();
-    assert!(world.state.plan().unwrap().is_reversed);
+    assert!(world.state.topology().plan().unwrap().is_reversed);
     world.settle();
     assert_eq!(world.state.ring().owners(), before.ring().owners());
-    assert!(world.state.keyspaces().eq(before.keyspaces()));
+    assert!(world.state.schema().keyspaces().eq(before.schema().keyspaces()));
     assert_eq!(
-        (world.state.ended_plan().unwrap().outcome, world.state_of(4)),
+        (world.state.topology().ended_plan().unwrap().outcome, world.state_of(4)),
         (PlanOutcome::Aborted, NodeState::Joining)
     );
 }

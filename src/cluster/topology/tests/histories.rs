@@ -70,7 +70,8 @@ impl History {
         let entry = match *event {
             Event::Plan { add, remove, remove_zone, retire, replication: (keyspace, copies) } => {
                 let chosen = |bits: u16| move |id: &NodeId| bits >> (id.0 - 1) & 1 == 1;
-                let altered = state.keyspace(KeyspaceId(keyspace)).map(|it| (it.id, factors(REPLICATIONS[copies])));
+                let altered =
+                    state.schema().keyspace(KeyspaceId(keyspace)).map(|it| (it.id, factors(REPLICATIONS[copies])));
                 let goal = Goal {
                     add: ring.spares().map(|node| node.id).filter(chosen(add)).collect(),
                     remove: ring.data_nodes().map(|node| node.id).filter(chosen(remove)).collect(),
@@ -81,7 +82,9 @@ impl History {
                 self.world.start_entry(&goal).ok()
             }
             Event::Chores => return self.world.chores(),
-            Event::Abort => state.plan().map(|plan| Entry::Topology(TopologyChange::Abort { plan: plan.id })),
+            Event::Abort => {
+                state.topology().plan().map(|plan| Entry::Topology(TopologyChange::Abort { plan: plan.id }))
+            }
             Event::Remove(node, with_spare) => {
                 let zone = &ring.node(NodeId(node)).unwrap().zone;
                 let spare = ring.spares().find(|spare| with_spare && spare.zone == *zone).map(|spare| spare.id);
@@ -133,19 +136,25 @@ impl History {
             assert_eq!(Entry::decode(entry.encode().into()).unwrap(), entry);
             // Decoding runs `check`.
             assert_eq!(&ClusterState::decode(after.encode().into()).unwrap(), after);
-            for keyspace in after.keyspaces().filter(|keyspace| before.keyspace(keyspace.id).is_some()) {
+            for keyspace in
+                after.schema().keyspaces().filter(|keyspace| before.schema().keyspace(keyspace.id).is_some())
+            {
                 after.ring().vnodes().for_each(|vnode| check_slice(&before, after, (keyspace.id, vnode), &entry));
             }
             self.log.push(entry);
         } else {
-            assert!(before.ring() == after.ring() && before.plan() == after.plan() && before.heirs().eq(after.heirs()));
+            assert!(
+                before.ring() == after.ring()
+                    && before.topology().plan() == after.topology().plan()
+                    && before.topology().heirs().eq(after.topology().heirs())
+            );
         }
         is_changed
     }
 }
 
 fn holders(state: &ClusterState, (keyspace, vnode): Slice) -> Holders {
-    state.ring().holders_of(state.keyspace(keyspace).unwrap(), vnode)
+    state.ring().holders_of(state.schema().keyspace(keyspace).unwrap(), vnode)
 }
 
 /// The sets in each of which a request must meet its level.

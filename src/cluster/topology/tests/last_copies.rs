@@ -42,7 +42,7 @@ fn handing_over() -> Goal {
 }
 
 fn only_on_node_1(world: &World) -> Vec<Vnode> {
-    let (ring, keyspace) = (world.state.ring(), world.state.keyspace(ONE).unwrap());
+    let (ring, keyspace) = (world.state.ring(), world.state.schema().keyspace(ONE).unwrap());
     let vnodes: Vec<_> = ring.vnodes().filter(|it| ring.old_replicas_of(keyspace, *it).contains(NodeId(1))).collect();
     assert!(!vnodes.is_empty() && vnodes.len() < VNODES);
     vnodes
@@ -74,7 +74,7 @@ fn remove_node_1(
 fn keeps(world: &World, node: u32, vnodes: &[Vnode]) -> bool {
     let (state, node) = (&world.state, NodeId(node));
     vnodes.iter().all(|vnode| {
-        state.ring().is_replica(state.keyspace(ONE).unwrap(), *vnode, node)
+        state.ring().is_replica(state.schema().keyspace(ONE).unwrap(), *vnode, node)
             && state.unfilled_since(node, (ONE, *vnode)).is_none()
     })
 }
@@ -156,7 +156,7 @@ fn a_move_that_other_keyspaces_share_needs_consent_and_complete_copies() {
 #[test]
 fn an_abort_discards_last_copies_only_if_all_old_replicas_of_a_keyspace_are_down() {
     let world = moving(&handing_over(), Phase::Joint);
-    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.plan().unwrap().id });
+    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.topology().plan().unwrap().id });
     let refusal = |dead| {
         let alive = &ids(1..=6) - &ids([dead]);
         LastCopies::discarded_by(&world.state, &abort, &alive, &Observations::new())
@@ -298,7 +298,7 @@ fn neither_an_abort_nor_the_driver_relies_on_an_old_replica_without_data() {
 
     let mut observations = world.observations();
     lose(&mut observations);
-    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.plan().unwrap().id });
+    let abort = Entry::Topology(TopologyChange::Abort { plan: world.state.topology().plan().unwrap().id });
     assert!(LastCopies::discarded_by(&world.state, &abort, &ids(1..=6), &observations).is_some());
 
     world.limits.replace_after_ms = 0;

@@ -100,7 +100,7 @@ impl World {
     }
 
     fn abort(&mut self) {
-        self.change(TopologyChange::Abort { plan: self.state.plan().unwrap().id }).unwrap();
+        self.change(TopologyChange::Abort { plan: self.state.topology().plan().unwrap().id }).unwrap();
     }
 
     /// Every node that answers is filled, and reconciled through 500 ms ago.
@@ -147,7 +147,8 @@ impl World {
     fn chores(&self) -> Vec<Entry> {
         let placements: BTreeMap<Vnode, u64> =
             self.state.ring().vnodes().zip(self.state.ring().placements().to_vec()).collect();
-        let compared = self.state.keyspaces().map(|it| Entry::Compared { keyspace: it.id, vnodes: placements.clone() });
+        let compared =
+            self.state.schema().keyspaces().map(|it| Entry::Compared { keyspace: it.id, vnodes: placements.clone() });
         compared.chain([Entry::Voters(Voters::settled(self.state.wanted_voters(&self.absent)))]).collect()
     }
 
@@ -181,6 +182,6 @@ impl World {
     }
 
     fn copies(&self, keyspace: u32) -> usize {
-        self.state.ring().replicas_of(self.state.keyspace(KeyspaceId(keyspace)).unwrap(), Vnode(0)).len()
+        self.state.ring().replicas_of(self.state.schema().keyspace(KeyspaceId(keyspace)).unwrap(), Vnode(0)).len()
     }
 }

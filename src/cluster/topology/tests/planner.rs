@@ -93,7 +93,7 @@ fn zones_and_regions_come_and_go() {
     world.apply(&Entry::DropKeyspace(DropKeyspace { name: "far".into(), if_exists: false })).unwrap();
     world.start(&goal);
     world.settle();
-    assert_eq!(world.state.keyspace(KeyspaceId(2)).unwrap().replication, factors(&[("eu", 2)]));
+    assert_eq!(world.state.schema().keyspace(KeyspaceId(2)).unwrap().replication, factors(&[("eu", 2)]));
     assert_eq!((world.copies(1), world.state_of(1), world.state_of(5)), (3, NodeState::Gone, NodeState::Gone));
 }
 

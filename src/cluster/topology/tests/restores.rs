@@ -34,7 +34,7 @@ fn world() -> World {
 }
 
 fn holders(world: &World) -> Vec<BTreeSet<NodeId>> {
-    let (ring, keyspace) = (world.state.ring(), world.state.keyspace(KeyspaceId(1)).unwrap());
+    let (ring, keyspace) = (world.state.ring(), world.state.schema().keyspace(KeyspaceId(1)).unwrap());
     ring.vnodes()
         .map(|vnode| ring.holders_of(keyspace, vnode).replicas.nodes.iter().map(|it| it.node).collect())
         .collect()
@@ -61,7 +61,7 @@ fn no_vnode_changes_its_holders_until_every_node_has_loaded_and_then_the_plan_en
         for _ in 0..steps {
             world.step();
         }
-        if world.state.plan().is_none() {
+        if world.state.topology().plan().is_none() {
             continue;
         }
         interrupted.extend(world.state.ring().vnodes().map(|vnode| world.state.ring().phase(vnode)));
@@ -73,7 +73,7 @@ fn no_vnode_changes_its_holders_until_every_node_has_loaded_and_then_the_plan_en
             world.apply(entry).unwrap();
         }
         world.apply(&Entry::task_restored(RESTORE, NodeId(2))).unwrap();
-        if aborts && world.state.plan().is_some() {
+        if aborts && world.state.topology().plan().is_some() {
             world.abort();
         }
         while !world.state.loads().closed().is_empty() || world.state.loads().catch_up(RESTORE).is_some() {
@@ -143,7 +143,7 @@ fn pauses_the_plan(entry: impl FnOnce(&Table) -> Entry) {
     world.start(&adding([4]));
     world.step();
     assert_eq!(world.count(Phase::Learn), 4);
-    let entry = entry(world.state.table_named("all", "t").unwrap());
+    let entry = entry(world.state.schema().table_named("all", "t").unwrap());
     if let Entry::UndoBegun(undo) = &entry {
         let notice = UndoNotice { undo: RESTORE, old_through: None, old: Default::default(), until: undo.until };
         let notices = undo.merges.keys().map(|table| (*table, notice.clone())).collect();

@@ -129,7 +129,7 @@ fn a_region_grows_once_every_zone_has_its_machines_and_the_decision_has_settled(
     assert_eq!(site.step_with(lagging).delay, Some(Delay::Lag(late)));
     for left in (1..=SETTLE_S).rev() {
         assert_eq!(site.step().delay, Some(Delay::Settling("add nodes 4, 5, 6".into(), left.into())));
-        assert!(site.world.state.plan().is_none());
+        assert!(site.world.state.topology().plan().is_none());
     }
 
     site.reach();
@@ -140,9 +140,9 @@ fn a_region_grows_once_every_zone_has_its_machines_and_the_decision_has_settled(
 fn a_drained_node_is_parked_after_its_hints_and_then_gets_no_data() {
     let mut site = Site::new(&["a", "b", "c", "a", "b", "c"], &[]);
     site.declare(size(1, 0)).unwrap();
-    site.run_until(|site| site.world.state.plan().is_some());
+    site.run_until(|site| site.world.state.topology().plan().is_some());
     assert_eq!(site.census().zones[0].machines_wanted(), 2);
-    site.run_until(|site| site.world.state.plan().is_none());
+    site.run_until(|site| site.world.state.topology().plan().is_none());
     assert_eq!(site.census().zones[0].machines_wanted(), 1);
 
     for _ in 0..2 * SETTLE_S {
@@ -184,8 +184,8 @@ fn a_change_of_mind_aborts_the_plan_but_never_while_a_vnode_switches() {
         site.declare(size(from, 0)).unwrap();
         let version = site.world.state.sizing().version();
         assert_eq!(site.change(SizeChange::Abort { version }), Ok(Applied::AlreadySo));
-        site.run_until(|site| site.world.state.plan().is_none());
-        assert_eq!(site.world.state.ended_plan().unwrap().outcome, PlanOutcome::Aborted);
+        site.run_until(|site| site.world.state.topology().plan().is_none());
+        assert_eq!(site.world.state.topology().ended_plan().unwrap().outcome, PlanOutcome::Aborted);
 
         site.reach();
         assert_eq!(site.world.owned(1), VNODES / from as usize);
@@ -197,8 +197,8 @@ fn a_plan_of_the_operator_is_never_aborted_and_a_late_entry_does_nothing() {
     let mut site = Site::new(&["a", "b", "c"], &["a", "b", "c", "a"]);
     site.world.start(&adding(4..=6));
     site.declare(size(1, 1)).unwrap();
-    site.run_until(|site| site.world.state.plan().is_none());
-    assert_eq!(site.world.state.ended_plan().unwrap().outcome, PlanOutcome::Finished);
+    site.run_until(|site| site.world.state.topology().plan().is_none());
+    assert_eq!(site.world.state.topology().ended_plan().unwrap().outcome, PlanOutcome::Finished);
 
     let version = site.world.state.sizing().version();
     assert_eq!(site.change(SizeChange::Retire { version, node: NodeId(4) }), Ok(Applied::AlreadySo));
@@ -224,7 +224,7 @@ fn nothing_is_resized_while_a_node_is_unreachable_or_a_disk_would_fill() {
         }
     };
     let last = (0..2 * SETTLE_S).map(|_| site.step_with(nearly_full)).last().unwrap();
-    assert!(matches!(last.delay, Some(Delay::Refused(_))) && site.world.state.plan().is_none(), "{last:?}");
+    assert!(matches!(last.delay, Some(Delay::Refused(_))) && site.world.state.topology().plan().is_none(), "{last:?}");
     site.reach();
 }
 
@@ -311,7 +311,8 @@ fn random_sizes_and_deaths_end_at_the_last_size_and_no_stopped_machine_has_data(
 
         for second in 0..600 {
             let state = &site.world.state;
-            let is_whole = state.heirs().next().is_none() && died.iter().all(|it| !state.ring().is_member(*it));
+            let is_whole =
+                state.topology().heirs().next().is_none() && died.iter().all(|it| !state.ring().is_member(*it));
             let is_whole = is_whole && state.voters().is_disjoint(&died);
             if second < 400 && random.random_ratio(1, 25) {
                 last = size(random.random_range(1..=4), random.random_range(0..=1));

@@ -14,7 +14,8 @@ const FORMER_RETENTIONS_MAX: usize = 8;
 
 /// Brings the streams and the change logs of `after` up to date.
 pub(in crate::metadata) fn update(before: &ClusterState, after: &mut ClusterState) {
-    if after.change_streams.last_number == 0 && after.tables().all(|table| table.options.changes_kept_s() == 0) {
+    if after.change_streams.last_number == 0 && after.schema().tables().all(|table| table.options.changes_kept_s() == 0)
+    {
         return;
     }
 
@@ -62,7 +63,7 @@ impl<'a> Step<'a> {
         let after = self.after;
         let mut next = ChangeStreams { last_number: after.change_streams.last_number, ..ChangeStreams::default() };
 
-        for table in after.tables() {
+        for table in after.schema().tables() {
             let lineage = self.lineage(table);
             if table.options.changes_kept_s() == 0 {
                 next.ended.extend(lineage.map(|lineage| (table.id, lineage)));
@@ -90,8 +91,8 @@ impl<'a> Step<'a> {
 
     /// The lineage of the table that had this name before. Only TRUNCATE and a rewind pass a name on in one entry.
     fn lineage(&self, table: &Table) -> Option<Uuid> {
-        let keyspace = self.before.keyspace(table.keyspace)?;
-        let id = self.before.table_named(&keyspace.name, &table.name)?.id;
+        let keyspace = self.before.schema().keyspace(table.keyspace)?;
+        let id = self.before.schema().table_named(&keyspace.name, &table.name)?.id;
 
         let running = self.before.change_stream(id).map(ChangeStream::lineage);
         running.or_else(|| self.before.change_streams.ended.get(&id).copied())
@@ -125,7 +126,7 @@ impl<'a> Step<'a> {
         let has_undo_quorum = before.loads.is_under_undo(id) && self.loaded_by_quorum.contains(&id);
         count(&mut stream.resets.loaded, has_load_ended || has_undo_quorum);
 
-        let old = before.table(id).filter(|old| old.version != table.version);
+        let old = before.schema().table(id).filter(|old| old.version != table.version);
         let has_lost_column = old.is_some_and(|old| old.columns.iter().any(|it| table.column_by_id(it.id).is_none()));
         count(&mut stream.resets.column_dropped, has_lost_column);
 
@@ -147,9 +148,9 @@ impl<'a> Step<'a> {
     /// Whether a plan that loaded replicas from a backup has ended or was reversed. They have mutation IDs without
     /// change rows, and may pass them on to any region. After the plan's barriers, every holder has those IDs.
     fn has_seeded(&self, keyspace: KeyspaceId) -> bool {
-        let is_over = self.after.plan().is_none_or(|plan| plan.is_reversed);
-        let Some(plan) = self.before.plan().filter(|_| is_over) else { return false };
-        let Some(factors) = self.after.keyspace(keyspace).map(|it| &it.replication) else { return false };
+        let is_over = self.after.topology().plan().is_none_or(|plan| plan.is_reversed);
+        let Some(plan) = self.before.topology().plan().filter(|_| is_over) else { return false };
+        let Some(factors) = self.after.schema().keyspace(keyspace).map(|it| &it.replication) else { return false };
         plan.seeded.iter().any(|region| factors.is_empty() || factors.contains_key(region))
     }
 
@@ -205,7 +206,7 @@ fn count(counter: &mut u64, has_happened: bool) {
 /// The members that hold any vnode of a keyspace. A node that becomes a holder later knows this state by then.
 fn holders(state: &ClusterState, keyspace: KeyspaceId) -> BTreeSet<NodeId> {
     let mut holders = BTreeSet::new();
-    let Some(keyspace) = state.keyspace(keyspace) else { return holders };
+    let Some(keyspace) = state.schema().keyspace(keyspace) else { return holders };
 
     for vnode in state.ring.vnodes() {
         holders.extend(state.ring.holders_of(keyspace, vnode).replicas.nodes.iter().map(|replica| replica.node));

@@ -260,6 +260,7 @@ pub(super) fn check(state: &ClusterState) -> Result<()> {
             && stream.round.is_some() == stream.needs_confirmations()
     });
     let are_options_equal = state
+        .schema()
         .tables()
         .all(|table| table.options.changes_kept_s() == streams.get(&table.id).map_or(0, ChangeStream::kept_s));
     let is_rest_valid = ended.keys().all(|id| state.schema.tables.contains_key(id) && !streams.contains_key(id))

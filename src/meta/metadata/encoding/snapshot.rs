@@ -228,7 +228,7 @@ impl ClusterState {
     /// replicas of each vnode, by which an export of snapshots notices a missing one.
     pub fn definition_of(&self, table: &Arc<Table>) -> Bytes {
         let mut out = Vec::from(encode_table(table));
-        if let Some(keyspace) = self.keyspace(table.keyspace).filter(|_| self.level() >= Level::SEVEN) {
+        if let Some(keyspace) = self.schema.keyspace(table.keyspace).filter(|_| self.level() >= Level::SEVEN) {
             put_varint(&mut out, self.ring().replicas_of(keyspace, Vnode(0)).len() as u64);
         }
         out.into()

@@ -21,7 +21,7 @@ impl Removed {
     pub fn is_gone(self, state: &ClusterState) -> bool {
         match self {
             Removed::Table(table) => state.is_dropped(table),
-            Removed::Keyspace(keyspace) => state.is_keyspace_dropped(keyspace),
+            Removed::Keyspace(keyspace) => state.schema().is_keyspace_dropped(keyspace),
         }
     }
 }
@@ -55,26 +55,27 @@ pub(crate) fn removals_between(before: &ClusterState, after: &ClusterState, at: 
     };
     let is_cancelled = |keyspace: &Keyspace| {
         before.loads().closed().values().any(|restore| restore.keyspaces.contains(&keyspace.id))
-            && !before.tables_in(keyspace).any(|table| is_removed(table))
+            && !before.schema().tables_in(keyspace).any(|table| is_removed(table))
     };
 
     let mut records = Vec::new();
-    for keyspace in before.keyspaces() {
+    for keyspace in before.schema().keyspaces() {
         let mut add = |table: &str, removed: Removed, is_truncation: bool| {
             let keyspace = keyspace.name.clone();
             let table = table.to_owned();
             let fact = Fact::Removal { removed, is_truncation };
             records.push(HistoryRecord { epoch: after.epoch(), at, keyspace, table, fact });
         };
-        if after.keyspace(keyspace.id).is_none() {
+        if after.schema().keyspace(keyspace.id).is_none() {
             if !is_cancelled(keyspace) {
                 add("", Removed::Keyspace(keyspace.id), false);
             }
             continue;
         }
 
-        for table in before.tables_in(keyspace).filter(|table| is_removed(table)) {
-            let continues = after.table_named(&keyspace.name, &table.name).is_some_and(|it| it.version > table.version);
+        for table in before.schema().tables_in(keyspace).filter(|table| is_removed(table)) {
+            let continues =
+                after.schema().table_named(&keyspace.name, &table.name).is_some_and(|it| it.version > table.version);
             add(&table.name, Removed::Table(table.id), continues);
         }
     }

@@ -82,7 +82,7 @@ fn end_undos(before: &ClusterState, after: &mut ClusterState) {
 
 fn outcome_after(load: Uuid, before: &ClusterState, after: &ClusterState) -> UndoOutcome {
     let tables = before.loads.get(load).into_iter().flat_map(|load| load.tables());
-    let removed: BTreeSet<TableId> = tables.copied().filter(|table| after.table(*table).is_none()).collect();
+    let removed: BTreeSet<TableId> = tables.copied().filter(|table| after.schema().table(*table).is_none()).collect();
     if after.loads().is_undo_cancelled(load) || !(removed.is_empty() || removed.is_disjoint(&before.loading_tables())) {
         return UndoOutcome::Abandoned;
     }
@@ -115,7 +115,10 @@ impl DataHistory {
         id: TableId,
         (at, to): (Stamp, Epoch),
     ) -> Result<(), Refusal> {
-        let names = state.table(id).and_then(|table| Some((&state.keyspace(table.keyspace)?.name, &table.name)));
+        let names = state
+            .schema()
+            .table(id)
+            .and_then(|table| Some((&state.schema().keyspace(table.keyspace)?.name, &table.name)));
         let Some((keyspace, table)) = names else {
             let explanation = "it was truncated, dropped or rewound meanwhile";
             return Err(Refusal::new(Reason::UnknownTable, format!("table {id}"), explanation));

@@ -57,9 +57,10 @@ impl Outage {
             return for_quorums;
         }
 
-        let keyspaces: BTreeSet<KeyspaceId> = tables.iter().filter_map(|id| Some(state.table(*id)?.keyspace)).collect();
+        let keyspaces: BTreeSet<KeyspaceId> =
+            tables.iter().filter_map(|id| Some(state.schema().table(*id)?.keyspace)).collect();
         let mut needed = BTreeSet::new();
-        for keyspace in keyspaces.into_iter().filter_map(|id| state.keyspace(id)) {
+        for keyspace in keyspaces.into_iter().filter_map(|id| state.schema().keyspace(id)) {
             for vnode in state.ring.vnodes() {
                 needed.extend(self.needed_among(state, &state.ring.replicas_of(keyspace, vnode).nodes, absent));
             }

@@ -12,8 +12,12 @@ use crate::metadata::refusal::{Reason, Refusal};
 use crate::metadata::schema::Schema;
 
 impl Schema {
-    /// Compares the types of a backup, nested ones included, with the cluster's types of the same names.
-    pub(in crate::metadata) fn check_restored_types(&self, types: &[UserType]) -> Result<Vec<String>, Refusal> {
+    /// Compares the types of a backup, nested ones included, with the cluster's types of the same names. Returns a
+    /// warning for each field that has another name now.
+    ///
+    /// # Errors
+    /// A field has moved, is missing or has another type.
+    pub fn check_restored_types(&self, types: &[UserType]) -> Result<Vec<String>, Refusal> {
         let mut warnings = Vec::new();
         for old in types {
             let Some(current) = self.types.get(&(old.keyspace.clone(), old.name.clone())) else { continue };

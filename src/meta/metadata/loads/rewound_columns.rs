@@ -21,9 +21,9 @@ impl ClusterState {
         live: &Table,
         is_ancestor: bool,
     ) -> Result<(Vec<String>, Option<ColumnMatch>), Refusal> {
-        let keyspace = self.keyspace(live.keyspace).map_or("", |keyspace| keyspace.name.as_str());
+        let keyspace = self.schema.keyspace(live.keyspace).map_or("", |keyspace| keyspace.name.as_str());
         let subject = format!("table {keyspace}.{}", live.name);
-        let next_column = then.next_column(source.id).map_or(0, |column| column.0);
+        let next_column = then.schema().next_column(source.id).map_or(0, |column| column.0);
         let source = Table { id: if is_ancestor { live.id } else { source.id }, ..source.clone() };
         let matched = self.match_columns(live, &source, then).map_err(|reason| {
             let explanation = format!("{reason}; restore it under another name with `trefoil restore run --as`");
@@ -31,7 +31,7 @@ impl ClusterState {
         })?;
 
         let kept: Vec<&Column> = source.columns.iter().filter(|it| matched.ids.contains_key(&it.id)).collect();
-        let mut notes = if is_ancestor { Vec::new() } else { self.check_restored_types(&user_types(&kept))? };
+        let mut notes = if is_ancestor { Vec::new() } else { self.schema.check_restored_types(&user_types(&kept))? };
         notes
             .extend(matched.added.iter().map(|it| format!("{subject}: column {it} was added since, and will be null")));
         notes.extend(matched.dropped.iter().map(|it| format!("{subject}: column {it} was dropped, and stays dropped")));

@@ -28,7 +28,7 @@ pub(in crate::metadata) const KIND: u8 = 96;
 
 /// The tables whose purge rule has ever changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::metadata) struct PurgeRules {
+pub struct PurgeRules {
     pub(super) changes: BTreeMap<TableId, RuleChange>,
 }
 
@@ -59,12 +59,12 @@ struct Pending {
 impl PurgeRules {
     /// The tables whose purging waits for a change of `lateness` or `purge_by`, each with the nodes that must confirm
     /// it.
-    pub(in crate::metadata) fn unconfirmed(&self) -> impl Iterator<Item = (TableId, &BTreeSet<NodeId>)> {
+    pub fn unconfirmed(&self) -> impl Iterator<Item = (TableId, &BTreeSet<NodeId>)> {
         self.changes.iter().filter_map(|(table, change)| Some((*table, &change.pending.as_ref()?.awaited)))
     }
 
     /// Whether a confirmation by `node` of the metadata at `epoch` would count.
-    pub(in crate::metadata) fn awaits_confirmation(&self, node: NodeId, epoch: Epoch) -> bool {
+    pub fn awaits_confirmation(&self, node: NodeId, epoch: Epoch) -> bool {
         let mut pending = self.changes.values().filter_map(|change| change.pending.as_ref());
         pending.any(|pending| pending.since <= epoch && pending.awaited.contains(&node))
     }
@@ -133,7 +133,7 @@ impl PurgeRules {
 
     /// Whether a mutation at `stamp` may have been admitted under a former rule. No backdated mutation whose suspension
     /// this state lacks is that old.
-    pub(in crate::metadata) fn precedes_purge_rule(&self, table: TableId, stamp: Stamp) -> bool {
+    pub fn precedes_purge_rule(&self, table: TableId, stamp: Stamp) -> bool {
         self.changes.get(&table).is_some_and(|change| stamp <= change.at)
     }
 
@@ -222,7 +222,7 @@ impl ClusterState {
         let closed = (Stamp(i64::MAX), PurgeBy::Timestamp);
         let is_loading = self.loads.may_write(table) && !self.loads.may_purge(table);
         let gate = if is_loading { closed.0 } else { self.purge_gate(table) };
-        self.table(table).map_or(closed, |known| (gate, known.options.purge_by))
+        self.schema.table(table).map_or(closed, |known| (gate, known.options.purge_by))
     }
 
     /// Like `digest_bound`, but `None` unless the watermark is above the purge gate.

@@ -205,7 +205,7 @@ impl ClusterState {
 
     /// Whether a backdated mutation may be given this HLC timestamp.
     pub fn allows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
-        self.suspensions.is_suspended_at(table, stamp) && !self.precedes_purge_rule(table, stamp)
+        self.suspensions.is_suspended_at(table, stamp) && !self.purge_rules.precedes_purge_rule(table, stamp)
     }
 
     /// The amount that a read adds to its request version: the table's dropped columns count like suspensions.
@@ -287,7 +287,7 @@ pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut Cluster
             merged: if parts::flag(reader)? { Some(vnodes(reader)?) } else { None },
         };
 
-        if state.table(table).is_none() || suspension.count == 0 || !suspension.merged.iter().all(is_partial) {
+        if state.schema().table(table).is_none() || suspension.count == 0 || !suspension.merged.iter().all(is_partial) {
             return Err(reader.corrupt(format!("the purge suspension of table {table} is invalid")).into());
         }
         state.suspensions.by_table.insert(table, suspension);

@@ -5,31 +5,21 @@ use std::collections::BTreeMap;
 use trefoil_model::{Keyspace, KeyspaceId, NodeId, Vnode};
 
 use crate::metadata::topology::{is_affected, is_learner};
-use crate::metadata::{ClusterState, EndedPlan, Heir, Plan, Refusal};
+use crate::metadata::{ClusterState, Topology};
 use crate::ring::Replicas;
 
 impl ClusterState {
+    /// The plans and the heirs.
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
     /// Whether a replica that has all mutation IDs of a keyspace vnode is certain to have all its data.
     ///
     /// After a replica has lost data, this is false until all replicas were found to be identical. Before the loss,
     /// that replica may have passed on data without its mutation ID, and the mutation may now exist nowhere else.
     pub fn names_tell(&self, slice: (KeyspaceId, Vnode)) -> bool {
         self.topology.names_tell(&self.ring, &self.compared, slice)
-    }
-
-    /// The running plan.
-    pub fn plan(&self) -> Option<&Plan> {
-        self.topology.plan()
-    }
-
-    /// The most recent plan that has ended.
-    pub fn ended_plan(&self) -> Option<&EndedPlan> {
-        self.topology.ended_plan()
-    }
-
-    /// The vnodes that heirs have yet to rebuild, in ascending order, each with its heir.
-    pub fn heirs(&self) -> impl Iterator<Item = (Vnode, NodeId, &Heir)> {
-        self.topology.heirs()
     }
 
     /// Whether `node` is receiving a keyspace vnode that is in Learn.
@@ -69,11 +59,6 @@ impl ClusterState {
     /// Whether there is a plan, and it waits for a restore.
     pub fn is_plan_paused(&self) -> bool {
         self.topology.is_plan_paused(&self.loads)
-    }
-
-    /// Refuses `subject` while a plan is running.
-    pub fn no_plan(&self, subject: &str) -> Result<(), Refusal> {
-        self.topology.no_plan(subject)
     }
 
     /// Whether the plan changes a vnode's replicas in some keyspace, including any that may yet be created.

@@ -71,7 +71,7 @@ impl Conflicts {
         state: &'a ClusterState,
         slice: (KeyspaceId, Vnode),
     ) -> impl Iterator<Item = &'a Conflict> {
-        let is_in_keyspace = move |id: TableId| state.table(id).is_some_and(|table| table.keyspace == slice.0);
+        let is_in_keyspace = move |id: TableId| state.schema().table(id).is_some_and(|table| table.keyspace == slice.0);
         self.0.iter().filter(move |conflict| conflict.vnode == slice.1 && is_in_keyspace(conflict.table))
     }
 
@@ -106,7 +106,7 @@ pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) 
 
 pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
     let conflicts: Vec<Conflict> = Wire::read(reader)?;
-    let have_tables = conflicts.iter().all(|conflict| state.table(conflict.table).is_some());
+    let have_tables = conflicts.iter().all(|conflict| state.schema().table(conflict.table).is_some());
     if state.level < Level::FOUR || conflicts.len() > Conflicts::MAX || !have_tables {
         return Err(reader.corrupt("the conflicts between replicas are inconsistent").into());
     }

@@ -509,7 +509,7 @@ pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Res
     let ledger = Ledger::read(reader)?;
     let is_valid = |job: &RepairJob| job.id <= ledger.last_id && job.state.is_open() == job.end.is_none();
     let are_jobs_valid = ledger.jobs.iter().all(is_valid) && ledger.jobs.is_sorted_by(|a, b| a.id < b.id);
-    if !are_jobs_valid || ledger.tables.keys().any(|table| state.table(*table).is_none()) {
+    if !are_jobs_valid || ledger.tables.keys().any(|table| state.schema().table(*table).is_none()) {
         return Err(reader.corrupt("the repair jobs are inconsistent").into());
     }
     state.repairs.ledger = Arc::new(ledger);

@@ -41,7 +41,7 @@ wire_struct!(DroppedColumn { name, ty, is_static, at_us });
 
 impl Schema {
     /// The columns that were last dropped from a table, oldest first.
-    pub(in crate::metadata) fn dropped_columns(&self, table: &Table) -> &[DroppedColumn] {
+    pub fn dropped_columns(&self, table: &Table) -> &[DroppedColumn] {
         self.dropped_columns.get(&(table.keyspace, table.name.clone())).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -137,11 +137,11 @@ impl ClusterState {
         old: &Table,
         then: &ClusterState,
     ) -> std::result::Result<ColumnMatch, String> {
-        let earlier = then.dropped_columns(old);
-        let dropped = self.dropped_columns(live);
+        let earlier = then.schema().dropped_columns(old);
+        let dropped = self.schema.dropped_columns(live);
         let since: Vec<&DroppedColumn> = dropped.iter().filter(|it| !earlier.contains(it)).collect();
         let known = live.columns.len() + dropped.len();
-        let is_complete = self.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
+        let is_complete = self.schema.next_column(live.id).is_some_and(|next| next.0 as usize == known + 1);
 
         let fate = |column: &Column| {
             let is_same = live.column(&column.name).is_some_and(|it| it.id == column.id);

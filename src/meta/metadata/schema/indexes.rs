@@ -121,7 +121,7 @@ fn form(reader: &mut Reader) -> Result<Form> {
 
 impl Schema {
     /// The table that has the index `name` of a keyspace.
-    pub(in crate::metadata) fn table_with_index(&self, keyspace: &str, name: &str) -> Option<&Arc<Table>> {
+    pub fn table_with_index(&self, keyspace: &str, name: &str) -> Option<&Arc<Table>> {
         let mut tables = self.tables_in(self.keyspace_named(keyspace)?);
         tables.find(|table| table.options.indexes.iter().any(|index| index.name == name))
     }

@@ -148,7 +148,7 @@ pub(in crate::metadata) fn check_size(subject: &str, inert: &InertOptions) -> Re
 
 impl Schema {
     /// The inert options of a keyspace, if it has any.
-    pub(in crate::metadata) fn keyspace_options(&self, id: KeyspaceId) -> Option<&InertOptions> {
+    pub fn keyspace_options(&self, id: KeyspaceId) -> Option<&InertOptions> {
         self.keyspace_options.get(&id)
     }
 }

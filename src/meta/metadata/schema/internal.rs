@@ -24,7 +24,9 @@ pub const VALUE_COLUMN: ColumnId = ColumnId(4);
 
 impl Schema {
     /// The tables that a replica stores: the internal tables, then the user tables by ascending ID.
-    pub(in crate::metadata) fn stored_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+    ///
+    /// Never audit the internal ones: healing drops the values of expired cells, and so of proposals.
+    pub fn stored_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.internal.values().map(|known| &known.table).chain(self.tables())
     }
 

@@ -30,7 +30,7 @@ pub(super) mod views;
 
 /// The definitions of all keyspaces, tables and types.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Schema {
+pub struct Schema {
     pub(super) keyspaces: BTreeMap<KeyspaceId, Arc<Keyspace>>,
     /// Keyspaces without options have no entry.
     pub(super) keyspace_options: BTreeMap<KeyspaceId, InertOptions>,
@@ -87,70 +87,73 @@ impl ClusterState {
 
 impl Schema {
     /// All keyspaces, by ascending ID.
-    pub(super) fn keyspaces(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
+    pub fn keyspaces(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
         self.keyspaces.values()
     }
 
     /// The keyspace with this ID.
-    pub(super) fn keyspace(&self, id: KeyspaceId) -> Option<&Arc<Keyspace>> {
+    pub fn keyspace(&self, id: KeyspaceId) -> Option<&Arc<Keyspace>> {
         self.keyspaces.get(&id)
     }
 
-    /// Whether the keyspace with this ID was dropped.
-    pub(super) fn is_keyspace_dropped(&self, id: KeyspaceId) -> bool {
+    /// Whether the keyspace with this ID was dropped. If an ID is neither live nor dropped, this node has not yet
+    /// applied the entry that creates it.
+    pub fn is_keyspace_dropped(&self, id: KeyspaceId) -> bool {
         id.0 < self.next_keyspace && !self.keyspaces.contains_key(&id)
     }
 
     /// How many keyspaces were ever dropped.
-    pub(super) fn dropped_keyspaces(&self) -> usize {
+    pub fn dropped_keyspaces(&self) -> usize {
         (self.next_keyspace as usize).saturating_sub(1 + self.keyspaces.len())
     }
 
     /// The keyspace called `name`.
-    pub(super) fn keyspace_named(&self, name: &str) -> Option<&Arc<Keyspace>> {
+    pub fn keyspace_named(&self, name: &str) -> Option<&Arc<Keyspace>> {
         self.keyspace(self.names.get(name)?.id)
     }
 
-    /// All tables, by ascending ID.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+    /// All tables, by ascending ID. They include the tables that a rewind is loading, which no name resolves to.
+    pub fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.tables.values().map(|known| &known.table)
     }
 
     /// The tables of a keyspace, by ascending name.
-    pub(super) fn tables_in(&self, keyspace: &Keyspace) -> impl Iterator<Item = &Arc<Table>> {
+    pub fn tables_in(&self, keyspace: &Keyspace) -> impl Iterator<Item = &Arc<Table>> {
         let names = self.names.get(&keyspace.name).filter(|names| names.id == keyspace.id);
         names.into_iter().flat_map(|names| names.tables.values()).filter_map(|id| self.table(*id))
     }
 
     /// All user-defined types, by ascending keyspace and name.
-    pub(super) fn types(&self) -> impl Iterator<Item = &Arc<UserType>> {
+    pub fn types(&self) -> impl Iterator<Item = &Arc<UserType>> {
         self.types.values()
     }
 
     /// The table with this ID, which may be an internal table.
-    pub(super) fn table(&self, id: TableId) -> Option<&Arc<Table>> {
+    pub fn table(&self, id: TableId) -> Option<&Arc<Table>> {
         self.known_table(id).map(|known| &known.table)
     }
 
     /// The table called `name` in the keyspace called `keyspace`.
-    pub(super) fn table_named(&self, keyspace: &str, name: &str) -> Option<&Arc<Table>> {
+    pub fn table_named(&self, keyspace: &str, name: &str) -> Option<&Arc<Table>> {
         self.table(*self.names.get(keyspace)?.tables.get(name)?)
     }
 
-    /// The ID of a table's next column.
-    pub(super) fn next_column(&self, id: TableId) -> Option<ColumnId> {
+    /// The ID of a table's next column. A lower ID that no column has belongs to a dropped column, and writes to it
+    /// have no effect. This ID or a higher one belongs to a column that this node does not know yet.
+    pub fn next_column(&self, id: TableId) -> Option<ColumnId> {
         self.known_table(id).map(|known| ColumnId(known.next_column))
     }
 
-    /// The table's columns that have not been dropped.
-    pub(super) fn live_columns(&self, id: TableId) -> Option<LiveColumns> {
+    /// The table's columns that have not been dropped. Returns `None` if the table is unknown or no column was ever
+    /// dropped.
+    pub fn live_columns(&self, id: TableId) -> Option<LiveColumns> {
         let KnownTable { table, next_column } = self.tables.get(&id)?;
         let none_dropped = table.columns.len() as u64 + 1 == u64::from(*next_column);
         (!none_dropped).then(|| LiveColumns::of(table))
     }
 
     /// The IDs of all user tables that were ever dropped, truncated or replaced.
-    pub(super) fn dropped_table_ids(&self) -> impl Iterator<Item = TableId> {
+    pub fn dropped_table_ids(&self) -> impl Iterator<Item = TableId> {
         self.dropped.iter().copied()
     }
 

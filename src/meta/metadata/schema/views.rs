@@ -50,7 +50,7 @@ pub(in crate::metadata) fn read(reader: &mut Reader) -> Result<Vec<View>> {
 
 impl Schema {
     /// The view called `name` in the keyspace called `keyspace`, and its table.
-    pub(in crate::metadata) fn view_named(&self, keyspace: &str, name: &str) -> Option<(&Arc<Table>, &View)> {
+    pub fn view_named(&self, keyspace: &str, name: &str) -> Option<(&Arc<Table>, &View)> {
         let mut tables = self.tables_in(self.keyspace_named(keyspace)?);
         tables.find_map(|table| Some((table, table.options.views.iter().find(|view| view.name == name)?)))
     }

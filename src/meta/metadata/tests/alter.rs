@@ -109,15 +109,15 @@ fn what_changes_nothing_is_no_new_version() {
 fn b043_a_name_that_comes_back_is_another_column() {
     let state = after(&with_table(), 4, &dropped("value"));
     let state = after(&state, 5, &added("value", Type::Text, ColumnKind::Regular));
-    let table = state.table_named("ks", "t").unwrap();
+    let table = state.schema().table_named("ks", "t").unwrap();
     assert_eq!(columns(table), [(1, "id"), (2, "at"), (3, "owner"), (5, "value")]);
-    assert_eq!((table.version, state.next_column(table.id)), (3, Some(ColumnId(6))));
+    assert_eq!((table.version, state.schema().next_column(table.id)), (3, Some(ColumnId(6))));
     let both = alter(|alter| {
         alter.drop = vec!["value".into()];
         alter.add = vec![column("value", Type::Int, ColumnKind::Regular)];
     });
     let state = after(&state, 6, &both);
-    let table = state.table_named("ks", "t").unwrap();
+    let table = state.schema().table_named("ks", "t").unwrap();
     assert_eq!(columns(table), [(1, "id"), (2, "at"), (3, "owner"), (6, "value")]);
     assert_eq!(table.version, 4, "one change is one version");
 }
@@ -153,7 +153,7 @@ fn a_table_without_a_counter_gets_none() {
 #[test]
 fn two_columns_may_swap_their_names_and_keep_their_places() {
     let state = after(&with_table(), 4, &renamed(&[("id", "at"), ("at", "id")]));
-    let table = state.table_named("ks", "t").unwrap();
+    let table = state.schema().table_named("ks", "t").unwrap();
     assert_eq!(columns(table), [(1, "at"), (2, "id"), (3, "owner"), (4, "value")]);
     assert_eq!(table.columns[0].kind, ColumnKind::PartitionKey);
 }
@@ -165,7 +165,7 @@ fn options_are_set_one_by_one() {
     let changes =
         OptionChanges { comment: Some("x".into()), durability: Some(Durability::Periodic), ..OptionChanges::default() };
     let state = after(&state, 5, &set(changes));
-    let options = &state.table_named("ks", "t").unwrap().options;
+    let options = &state.schema().table_named("ks", "t").unwrap().options;
     let expected = TableOptions {
         default_ttl_s: 60,
         durability: Durability::Periodic,
@@ -179,13 +179,13 @@ fn options_are_set_one_by_one() {
 #[test]
 fn b032_a_truncated_table_goes_on_under_another_id() {
     let state = after(&with_table(), 4, &dropped("value"));
-    let before = state.table_named("ks", "t").unwrap().clone();
+    let before = state.schema().table_named("ks", "t").unwrap().clone();
     let state = after(&state, 5, &truncate(2));
-    let table = state.table_named("ks", "t").unwrap();
+    let table = state.schema().table_named("ks", "t").unwrap();
     assert_eq!(table.id, TableId(Uuid::from_u128(2)));
     assert_eq!(**table, Table { id: table.id, version: before.version + 1, ..Table::clone(&before) });
-    assert!(state.is_dropped(before.id) && state.table(before.id).is_none());
-    assert_eq!(state.next_column(table.id), Some(ColumnId(5)), "a dropped column's number is not given again");
+    assert!(state.is_dropped(before.id) && state.schema().table(before.id).is_none());
+    assert_eq!(state.schema().next_column(table.id), Some(ColumnId(5)), "a dropped column's number is not given again");
     for id in [1, 2] {
         let (_, verdict) = apply(&state, at(6), &truncate(id));
         assert_eq!(verdict.unwrap_err().reason, Reason::Exists, "an id that was used");
@@ -202,7 +202,7 @@ fn all_columns(state: &ClusterState) -> Columns {
     let of = |table: &Arc<Table>| -> Vec<_> {
         table.columns.iter().map(|column| ((table.id, column.id), column.clone())).collect()
     };
-    state.tables().flat_map(of).collect()
+    state.schema().tables().flat_map(of).collect()
 }
 
 proptest! {
@@ -223,12 +223,12 @@ proptest! {
                 let known = ever.entry(place).or_insert_with(|| column.clone());
                 prop_assert_eq!((known.ty.clone(), known.kind), (column.ty, column.kind));
                 let was_there = all_columns(&state).contains_key(&place);
-                let table = next.table(place.0).unwrap();
-                let is_new = state.next_column(place.0).is_none_or(|next| place.1 >= next);
+                let table = next.schema().table(place.0).unwrap();
+                let is_new = state.schema().next_column(place.0).is_none_or(|next| place.1 >= next);
                 prop_assert!(was_there || is_new, "column {} of version {} is back", place.1.0, table.version);
             }
             if let Entry::AlterTable { .. } = entry {
-                let version = |state: &ClusterState| state.table_named("ks", "t").map(|table| table.version);
+                let version = |state: &ClusterState| state.schema().table_named("ks", "t").map(|table| table.version);
                 let risen = u64::from(verdict == Ok(Applied::Changed));
                 prop_assert_eq!(version(&next), version(&state).map(|version| version + risen));
             }

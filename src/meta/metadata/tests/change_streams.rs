@@ -33,7 +33,7 @@ fn truncation(id: u128) -> Entry {
 }
 
 fn live(state: &ClusterState) -> Arc<Table> {
-    state.table_named("ks", "a").unwrap().clone()
+    state.schema().table_named("ks", "a").unwrap().clone()
 }
 
 fn stream(state: &ClusterState) -> ChangeStream {
@@ -95,10 +95,13 @@ fn a_change_log_is_unknown_then_stored_then_dropped() {
     let mut state = ready();
     let log = stream(&state).log();
     assert!(!cluster(Level::FOUR).is_dropped(log) && !state.is_dropped(log));
-    assert!(state.stored_tables().any(|table| table.id == log) && state.tables().all(|table| table.id != log));
+    assert!(
+        state.schema().stored_tables().any(|table| table.id == log)
+            && state.schema().tables().all(|table| table.id != log)
+    );
 
     commit(&mut state, &keep(0));
-    assert!(state.is_dropped(log) && state.stored_tables().all(|table| !table.id.is_change_log()));
+    assert!(state.is_dropped(log) && state.schema().stored_tables().all(|table| !table.id.is_change_log()));
 
     for number in [1, 0x1234_5678, u32::MAX] {
         let id = TableId::change_log(KEYSPACE, number);

@@ -13,7 +13,7 @@ fn raising_changes_only_the_level_and_the_internal_tables_and_only_once() {
     let before = with_table();
     let raised = after(&before, 4, &RAISE);
     let internal = raised.schema.internal.clone();
-    assert_eq!((before.schema.internal.len(), internal.len()), (0, 2 * before.keyspaces().count()));
+    assert_eq!((before.schema.internal.len(), internal.len()), (0, 2 * before.schema().keyspaces().count()));
     let schema = Schema { internal, ..before.schema.clone() };
     assert_eq!(raised, ClusterState { epoch: at(4), level: Level::TWO, schema, ..before.clone() });
     assert_eq!(apply(&raised, at(4), &RAISE), (raised.clone(), Ok(Applied::AlreadySo)));

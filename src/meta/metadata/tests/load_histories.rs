@@ -103,7 +103,7 @@ impl Released {
 
     fn forget_finished(&mut self, state: &ClusterState) {
         self.catch_ups.retain(|_, catch_up| {
-            catch_up.tables.retain(|table| state.table(*table).is_some());
+            catch_up.tables.retain(|table| state.schema().table(*table).is_some());
             !catch_up.tables.is_empty() && !catch_up.pending.is_empty()
         });
         self.undos.retain(|id, _| self.catch_ups.contains_key(id));
@@ -127,7 +127,7 @@ impl Released {
         }
 
         let loading = state.loading_tables();
-        for table in state.tables().map(|table| table.id) {
+        for table in state.schema().tables().map(|table| table.id) {
             let closed = self.restores.iter().find(|(_, known)| known.tables.contains(&table)).map(|(id, _)| *id);
             let found = open.iter().find(|(_, catch_up)| catch_up.tables.contains(&table));
             let is_undo = found.is_some_and(|(id, _)| self.undos.contains_key(id));
@@ -196,7 +196,7 @@ fn load_id(number: u8) -> Uuid {
 
 /// `None` if no table is left.
 fn entry(state: &ClusterState, action: u8, id: Uuid, node: NodeId) -> Option<Entry> {
-    let tables: Vec<_> = state.tables().filter(|table| !table.is_staged()).collect();
+    let tables: Vec<_> = state.schema().tables().filter(|table| !table.is_staged()).collect();
     let table = *tables.iter().cycle().nth(node.0 as usize)?;
     let (keyspace, name) = ("ks".to_owned(), table.name.clone());
     let ring = state.ring();

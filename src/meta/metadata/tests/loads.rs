@@ -79,7 +79,7 @@ fn allowed(state: &ClusterState, node: u32, table: TableId) -> String {
 #[test]
 fn every_kind_and_phase_answers_every_question() {
     let start = cluster(Level::THREE);
-    let live = start.table(LIVE).unwrap();
+    let live = start.schema().table(LIVE).unwrap();
     let task = |node| Entry::task_restored(ID, NodeId(node));
     let restoring = Entry::from(restore(ID, live));
     let rewinding = rewind(ID, live);

@@ -54,7 +54,7 @@ fn confirm(state: &mut ClusterState, node: u32, at_s: i64) {
 }
 
 fn backdated_below(state: &ClusterState, at_s: i64) -> Option<Timestamp> {
-    state.backdated_below(state.table(TABLE).unwrap(), Stamp(at_s * SECOND))
+    state.backdated_below(state.schema().table(TABLE).unwrap(), Stamp(at_s * SECOND))
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn purging_resumes_once_every_node_has_confirmed_the_last_change() {
     assert_eq!(state.purge_gate(TABLE), CLOSED);
     confirm(&mut state, 1, 9_990);
     assert_eq!(state.purge_gate(TABLE), Stamp(10_000 * SECOND));
-    let purged_below = |at_s: i64| state.purged_below(state.table(TABLE).unwrap(), Stamp(at_s * SECOND));
+    let purged_below = |at_s: i64| state.purged_below(state.schema().table(TABLE).unwrap(), Stamp(at_s * SECOND));
     assert_eq!([10_000, 10_001].map(purged_below), [None, Some(Timestamp(9_941 * SECOND))]);
 }
 
@@ -93,7 +93,7 @@ fn a_raised_lateness_reaches_no_further_back_than_what_may_be_purged() {
     for (at_s, limit_s) in [(10_001, 6_400), (13_600, 6_400), (20_000, 12_800)] {
         let limit = Timestamp(limit_s * SECOND);
         assert_eq!(backdated_below(&state, at_s), Some(limit));
-        assert_eq!(state.digest_bound(state.table(TABLE).unwrap(), Stamp(at_s * SECOND)), limit);
+        assert_eq!(state.digest_bound(state.schema().table(TABLE).unwrap(), Stamp(at_s * SECOND)), limit);
     }
     // Older writes suspend purging, although the table is bounded.
     let suspension = Entry::PurgeSuspended { table: TABLE, until: Stamp(11_000 * SECOND) };
@@ -119,7 +119,7 @@ fn writes_are_backdated_while_any_node_may_purge_by_timestamp() {
 #[test]
 fn a_request_that_outlasts_a_change_goes_by_the_new_rule() {
     let mut state = cluster(Level::THREE);
-    let former = state.table(TABLE).unwrap().clone();
+    let former = state.schema().table(TABLE).unwrap().clone();
     alter(&mut state, lateness(60)).unwrap();
     [1, 2].into_iter().for_each(|node| confirm(&mut state, node, 10_000));
     let (now, limit) = (Stamp(10_100 * SECOND), Some(Timestamp(10_040 * SECOND)));
@@ -135,7 +135,7 @@ fn by_deletion_time_a_new_id_depends_on_the_age_of_the_record() {
             mutation.deletion = Some(Deletion { timestamp: Timestamp(10_000 * per_second), ldt_s: 10_000 });
             let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
             let record = CheckedRecord::encode(kind, KeyspaceId(1), Stamp(10_000 * SECOND), &mutation);
-            state.allows_new_id(state.table(TABLE).unwrap(), &record, Stamp(at_s * SECOND)).unwrap()
+            state.allows_new_id(state.schema().table(TABLE).unwrap(), &record, Stamp(at_s * SECOND)).unwrap()
         })
     };
     let mut state = cluster(Level::THREE);

@@ -38,9 +38,9 @@ fn table(name: &str, id: u128) -> RestoredTable {
         ColumnKind::Regular,
     ));
     let state = after(&state, 3, &Entry::CreateTable { id: TableId(Uuid::from_u128(id)), table: ask });
-    let mut table = Table::clone(state.table_named("old", name).unwrap());
+    let mut table = Table::clone(state.schema().table_named("old", name).unwrap());
     table.columns.retain(|column| column.name != "gone");
-    let next_column = state.next_column(table.id).unwrap().0;
+    let next_column = state.schema().next_column(table.id).unwrap().0;
     RestoredTable { keyspace: "old".to_owned(), table, next_column }
 }
 
@@ -58,18 +58,18 @@ pub(super) fn begun() -> RestoreBegun {
 fn tables_come_back_with_their_columns_and_are_open_once_restored() {
     let empty = birth_at(&seed(), Level::ONE).unwrap();
     let loading = after(&empty, 1, &Entry::from(begun()));
-    let table = loading.table_named("old", "t").unwrap();
+    let table = loading.schema().table_named("old", "t").unwrap();
     assert_eq!(loading.loads().restore_of(table.id), Some(RESTORE));
     assert_eq!(table.columns.iter().map(|column| column.id.0).collect::<Vec<_>>(), {
         let mut ids: Vec<u32> = (1..=table.columns.len() as u32 + 1).collect();
         ids.remove(ids.len() - 2);
         ids
     });
-    assert!(loading.live_columns(table.id).is_some(), "the dropped column's cells would count");
+    assert!(loading.schema().live_columns(table.id).is_some(), "the dropped column's cells would count");
     let place = table.columns.last().unwrap();
     assert!(matches!(&place.ty, Type::User { definition, .. } if definition.fields.len() == 2), "{:?}", place.ty);
     let (again, verdict) = apply(&loading, at(2), &Entry::from(begun()));
-    assert_eq!((verdict, again.tables().count()), (Ok(Applied::AlreadySo), 2));
+    assert_eq!((verdict, again.schema().tables().count()), (Ok(Applied::AlreadySo), 2));
     let open = after(&loading, 3, &Entry::Restored(RESTORE));
     assert_eq!((open.loads().restore_of(table.id), open.loads().closed().len()), (None, 0));
     assert_eq!(apply(&open, at(4), &Entry::Restored(RESTORE)).1, Ok(Applied::AlreadySo));
@@ -98,7 +98,10 @@ fn what_a_restore_made_goes_when_it_is_given_up() {
     let empty = birth_at(&seed(), Level::ONE).unwrap();
     let loading = after(&empty, 1, &Entry::from(begun()));
     let gone = after(&loading, 2, &Entry::RestoreGivenUp(RESTORE));
-    assert_eq!((gone.keyspaces().count(), gone.tables().count(), gone.types().count()), (0, 0, 0));
+    assert_eq!(
+        (gone.schema().keyspaces().count(), gone.schema().tables().count(), gone.schema().types().count()),
+        (0, 0, 0)
+    );
     assert!(gone.is_dropped(TableId(Uuid::from_u128(0x51))));
     let refusal = refused(&gone, &Entry::from(begun()));
     assert_eq!(refusal.reason, Reason::Exists, "an id was given twice");
@@ -109,7 +112,11 @@ fn what_a_restore_made_goes_when_it_is_given_up() {
         &Entry::CreateTable { id: TableId(Uuid::from_u128(0x77)), table: simple_table("old", "own") },
     );
     let gone = after(&kept, 3, &Entry::RestoreGivenUp(RESTORE));
-    assert_eq!((gone.keyspaces().count(), gone.tables().count()), (1, 1), "the keyspace is used by now");
+    assert_eq!(
+        (gone.schema().keyspaces().count(), gone.schema().tables().count()),
+        (1, 1),
+        "the keyspace is used by now"
+    );
 }
 
 #[test]
@@ -158,7 +165,7 @@ fn a_table_comes_back_though_a_type_of_its_has_grown() {
     };
     let grown = with(vec![field("lon", Type::Double), field("y", Type::Double), field("z", Type::Text)]);
     let loading = after(&grown, 3, &Entry::from(begun()));
-    let place = loading.table_named("old", "t").unwrap().columns.last().unwrap();
+    let place = loading.schema().table_named("old", "t").unwrap().columns.last().unwrap();
     assert!(matches!(&place.ty, Type::User { definition, .. } if definition.fields.len() == 3), "{:?}", place.ty);
 
     let other = with(vec![field("x", Type::Double), field("y", Type::Text), field("z", Type::Text)]);

@@ -23,8 +23,8 @@ fn state(keyspace: &str, fields: &[(&str, Type)]) -> ClusterState {
 /// The outcome for a backup with `ks.pair (a int, b int)`.
 fn check(keyspace: &str, fields: &[(&str, Type)]) -> std::result::Result<Vec<String>, String> {
     let backup = state("ks", &[("a", Type::Int), ("b", Type::Int)]);
-    let types: Vec<UserType> = backup.types().map(|known| UserType::clone(known)).collect();
-    state(keyspace, fields).check_restored_types(&types).map_err(|refusal| refusal.to_string())
+    let types: Vec<UserType> = backup.schema().types().map(|known| UserType::clone(known)).collect();
+    state(keyspace, fields).schema().check_restored_types(&types).map_err(|refusal| refusal.to_string())
 }
 
 fn ints<'a>(names: &[&'a str]) -> Vec<(&'a str, Type)> {

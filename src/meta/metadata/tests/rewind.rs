@@ -19,7 +19,7 @@ fn cluster() -> ClusterState {
 /// A rewind of these tables, whose IDs rise by 0x100.
 fn rewind(state: &ClusterState, rewind: Uuid, names: &[&str]) -> Rewind {
     let table = |name: &&str| {
-        let live = state.table_named("ks", name).unwrap();
+        let live = state.schema().table_named("ks", name).unwrap();
         RewoundTable {
             keyspace: live.keyspace,
             keyspace_name: "ks".into(),
@@ -45,7 +45,7 @@ fn refusal(state: &ClusterState, entry: &Entry) -> Reason {
 }
 
 fn named(state: &ClusterState) -> Vec<TableId> {
-    state.tables_in(state.keyspace_named("ks").unwrap()).map(|table| table.id).collect()
+    state.schema().tables_in(state.schema().keyspace_named("ks").unwrap()).map(|table| table.id).collect()
 }
 
 fn alter(name: &str, drop: &[&str], add: Vec<ColumnDefinition>) -> Entry {
@@ -84,13 +84,13 @@ fn one_entry_swaps_all_tables_and_keeps_their_grants_quotas_and_indexes() {
         "the live tables serve"
     );
     assert_eq!(loading.loads().restore_of(id(0x101)), Some(ID));
-    assert!(loading.table_named("ks", &loading.table(id(0x101)).unwrap().name).is_none());
+    assert!(loading.schema().table_named("ks", &loading.schema().table(id(0x101)).unwrap().name).is_none());
 
     let after = run(loading, &[Entry::Restored(ID)]);
     assert_eq!(named(&after), [id(0x101), id(0x102)]);
-    let old = before.table(id(1)).unwrap();
+    let old = before.schema().table(id(1)).unwrap();
     assert_eq!(
-        **after.table(id(0x101)).unwrap(),
+        **after.schema().table(id(0x101)).unwrap(),
         Table { id: id(0x101), version: old.version + 1, ..Table::clone(old) }
     );
     assert!(after.role("app").unwrap().may(Right::Read, Object::Table("ks", "a")));
@@ -163,7 +163,7 @@ fn a_later_column_never_gets_the_id_of_loaded_cells() {
     wider.tables[0].next_column = 9;
     let add = alter("a", &[], vec![column("later", Type::Text, ColumnKind::Regular)]);
     let after = run(state, &[begin(wider), Entry::Restored(ID), add]);
-    assert_eq!(after.table_named("ks", "a").unwrap().column("later").unwrap().id, ColumnId(9));
+    assert_eq!(after.schema().table_named("ks", "a").unwrap().column("later").unwrap().id, ColumnId(9));
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn damaged_rewinds_are_refused_or_harmless() {
 
 /// Checks `ks.a` of `then` against that of `now`.
 fn compare(then: &ClusterState, now: &ClusterState) -> std::result::Result<Vec<String>, Refusal> {
-    let (source, live) = (then.table_named("ks", "a").unwrap(), now.table_named("ks", "a").unwrap());
+    let (source, live) = (then.schema().table_named("ks", "a").unwrap(), now.schema().table_named("ks", "a").unwrap());
     now.check_rewound_columns((source, then), live, source.id == live.id).map(|(notes, _)| notes)
 }
 

@@ -115,14 +115,14 @@ fn what_cannot_be_a_type_is_refused_by_the_name_of_the_culprit() {
 #[test]
 fn what_is_made_of_a_type_follows_it() {
     let state = with_person(ColumnKind::Regular);
-    let version = |state: &ClusterState| state.table_named("ks", "t").unwrap().version;
+    let version = |state: &ClusterState| state.schema().table_named("ks", "t").unwrap().version;
     let both = alter("address", |alter| {
         alter.rename = vec![("street".into(), "road".into())];
         alter.add = vec![field("zip", Type::Ascii)];
     });
     let next = after(&state, 9, &both);
     assert_eq!(version(&next), version(&state) + 1, "whoever knows the table by its old fields is told");
-    let who = next.table_named("ks", "t").unwrap().column("who").unwrap().ty.clone();
+    let who = next.schema().table_named("ks", "t").unwrap().column("who").unwrap().ty.clone();
     let names: Vec<String> = fields_in(&who);
     assert_eq!(names, ["name", "homes", "road", "zip"]);
     let (same, verdict) = apply(&next, at(10), &renamed("address", &[("road", "road")]));
@@ -163,7 +163,7 @@ fn no_field_comes_to_a_type_that_a_partition_key_is_made_of() {
 fn a_dropped_keyspace_takes_its_types_along() {
     let drop = Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false });
     let state = after(&with_types(), 9, &drop);
-    assert_eq!(state.types().count(), 0);
+    assert_eq!(state.schema().types().count(), 0);
     let state = after(&state, 10, &create_keyspace("ks", &[]));
     after(&state, 11, &made("address", vec![field("other", Type::Int)]));
 }

@@ -169,7 +169,7 @@ pub(super) type Compared = BTreeSet<(KeyspaceId, Vnode)>;
 
 /// The part of the cluster state that this module adds to the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Topology {
+pub struct Topology {
     plan: Option<Plan>,
     ended: Option<EndedPlan>,
     heirs: BTreeMap<(Vnode, NodeId), Heir>,
@@ -197,17 +197,17 @@ impl Topology {
     }
 
     /// The running plan.
-    pub(super) fn plan(&self) -> Option<&Plan> {
+    pub fn plan(&self) -> Option<&Plan> {
         self.plan.as_ref()
     }
 
     /// The most recent plan that has ended.
-    pub(super) fn ended_plan(&self) -> Option<&EndedPlan> {
+    pub fn ended_plan(&self) -> Option<&EndedPlan> {
         self.ended.as_ref()
     }
 
     /// The vnodes that heirs have yet to rebuild, in ascending order, each with its heir.
-    pub(super) fn heirs(&self) -> impl Iterator<Item = (Vnode, NodeId, &Heir)> {
+    pub fn heirs(&self) -> impl Iterator<Item = (Vnode, NodeId, &Heir)> {
         self.heirs.iter().map(|((vnode, node), heir)| (*vnode, *node, heir))
     }
 

@@ -38,7 +38,7 @@ impl ClusterState {
     /// Stops all moves. Every entry that adds a restore or a catch-up must call this first.
     pub(in crate::metadata) fn pause_plan(&mut self) -> Result<(), Refusal> {
         if self.level < Level::THREE {
-            return self.no_plan("restore").map_err(|mut refusal| {
+            return self.topology.no_plan("restore").map_err(|mut refusal| {
                 refusal.explanation += "; at cluster level 3 (`trefoil upgrade finish`), a restore pauses the plan";
                 refusal
             });

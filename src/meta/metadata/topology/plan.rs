@@ -36,7 +36,7 @@ impl Plan {
 
 impl Topology {
     /// Refuses `subject` while a plan is running.
-    pub(in crate::metadata) fn no_plan(&self, subject: &str) -> Result<(), Refusal> {
+    pub fn no_plan(&self, subject: &str) -> Result<(), Refusal> {
         let Some(plan) = self.plan() else { return Ok(()) };
         let explanation = format!(
             "a plan is running{}; wait for it with `trefoil ring status`, or stop it with `trefoil ring abort`",

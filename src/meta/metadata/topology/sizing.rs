@@ -120,7 +120,7 @@ impl ClusterState {
 
     /// The ID of the running plan, if the declared size has started it.
     pub fn sizing_plan(&self) -> Option<Uuid> {
-        self.sizing.plan.filter(|id| self.plan().is_some_and(|plan| plan.id == *id))
+        self.sizing.plan.filter(|id| self.topology.plan().is_some_and(|plan| plan.id == *id))
     }
 
     pub(in crate::metadata) fn change_sizing(&mut self, change: &SizeChange) -> Verdict {

@@ -62,7 +62,7 @@ impl Repository {
         let mut reached = self.reach(backup, Some(end)).await?;
         // The logs have all tables, whatever the backup's scope.
         reached.scope = Scope::Keyspace(keyspace);
-        let complete = match reached.state.keyspace(keyspace) {
+        let complete = match reached.state.schema().keyspace(keyspace) {
             Some(_) => reached.check_complete(),
             None if !is_present => Ok(()),
             None => Err(ReachError::KeyspaceNotArchived),

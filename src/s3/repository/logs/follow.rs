@@ -69,7 +69,7 @@ impl Repository {
         state: &ClusterState,
         entries: &[IndexEntry],
     ) -> Result<Vec<FollowedBackup>> {
-        let mut lacking: Vec<&Keyspace> = state.keyspaces().map(|keyspace| &**keyspace).collect();
+        let mut lacking: Vec<&Keyspace> = state.schema().keyspaces().map(|keyspace| &**keyspace).collect();
         let mut bases = Vec::new();
         let mut partial = 0;
 

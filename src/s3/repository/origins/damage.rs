@@ -69,7 +69,7 @@ impl Origin {
     /// Whether the node has one of the copies that are loaded.
     fn replays(&self, node: NodeId) -> bool {
         self.tables.iter().any(|wanted| {
-            let Some(table) = self.moment.state.table(wanted.source) else { return false };
+            let Some(table) = self.moment.state.schema().table(wanted.source) else { return false };
             TableCopies::new(self.moment.point(), (table.keyspace, table.id)).nodes(&wanted.tokens).contains(&node)
         })
     }

@@ -187,7 +187,7 @@ impl Origin {
         let mut readers = Vec::new();
         for OriginTable { source, tokens, adapter, .. } in &self.tables {
             // A salvage can restore a table that did not exist at its point in time.
-            let keyspace = self.moment.state.table(*source).map_or(KeyspaceId(0), |table| table.keyspace);
+            let keyspace = self.moment.state.schema().table(*source).map_or(KeyspaceId(0), |table| table.keyspace);
             #[allow(clippy::disallowed_methods, reason = "an origin is checked with the table that it was loaded into")]
             let reader = TableAt::new(&self.repository, &self.moment, (keyspace, *source), runtime.clone());
             let mut reader = reader.completing(&batches).adapted(adapter.clone());

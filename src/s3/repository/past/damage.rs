@@ -106,7 +106,7 @@ impl Repository {
 impl Moment {
     /// Whether the file is in a copy that a load reads.
     pub fn reads_file(&self, file: &BackupFile) -> bool {
-        let Some(table) = self.consistent_state().table(file.table) else { return false };
+        let Some(table) = self.consistent_state().schema().table(file.table) else { return false };
         let copies = TableCopies::new(self.point(), (table.keyspace, table.id));
         let bits = self.vnode_bits();
         (bits.vnode(file.tokens.0).0..=bits.vnode(file.tokens.1).0)

@@ -155,7 +155,7 @@ impl Cleared {
 
     async fn reader(&self, moment: &Arc<Moment>, id: TableId, runtime: Handle) -> Result<TableAt> {
         let Past { repository, tables, batches, hazards, .. } = &self.0;
-        let table = self.state.table(id).filter(|_| tables.contains(&id));
+        let table = self.state.schema().table(id).filter(|_| tables.contains(&id));
         let table = table.ok_or_else(|| refused(self.manifest.backup, format!("table {id} was not checked")))?;
         let origins = repository.origins_at(self, id, runtime.clone()).await?;
 

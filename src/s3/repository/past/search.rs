@@ -125,7 +125,7 @@ fn conflicts(moment: &Moment, state: &ClusterState, names: &Names, reads_all: bo
     let in_conflict: BTreeSet<TableId> = known.iter().map(|conflict| conflict.table).collect();
 
     let mut hazards = Vec::new();
-    for table in in_conflict.iter().filter_map(|id| moment.state.table(*id)) {
+    for table in in_conflict.iter().filter_map(|id| moment.state.schema().table(*id)) {
         let Some(name) = names.get(&table.id) else { continue };
         let copies = TableCopies::new(moment.point(), (table.keyspace, table.id));
         let read = known.iter().filter(|it| it.table == table.id && (reads_all || copies.has_odd_value(it)));
@@ -149,7 +149,7 @@ fn unsearched_batches(moment: &Moment) -> Option<String> {
         !moment.is_about(keyspace.id)
             && KeyspaceReach::covered(state, keyspace, &closed, coverage).through() < Some(moment.at)
     };
-    let behind = state.keyspaces().filter(|keyspace| is_behind(keyspace));
+    let behind = state.schema().keyspaces().filter(|keyspace| is_behind(keyspace));
     let names: Vec<&str> = behind.map(|keyspace| keyspace.name.as_str()).collect();
 
     let more = if names.len() > NAMED_MAX { " and others" } else { "" };

@@ -40,7 +40,7 @@ impl Bypass {
     /// one of its logs.
     pub(in crate::repository) fn apply(&self, mut moment: Moment) -> Moment {
         if !self.skipped.is_empty() {
-            moment.findings.undone.extend(moment.state.keyspaces().map(|keyspace| keyspace.id));
+            moment.findings.undone.extend(moment.state.schema().keyspaces().map(|keyspace| keyspace.id));
         }
 
         for (node, source) in &moment.sources {

@@ -45,7 +45,7 @@ impl UndoSource {
 
     /// The old data of the table `live`, not adapted. Its requests run on the current runtime.
     pub async fn table(&self, live: TableId) -> Result<TableAt> {
-        let old = self.plan.sources.get(&live).and_then(|source| self.moment.state.table(*source));
+        let old = self.plan.sources.get(&live).and_then(|source| self.moment.state.schema().table(*source));
         let old = old.ok_or_else(|| refused(self.plan.backup, format!("it has no old data of table {live}")))?;
 
         let before = self.repository.before(self.plan.removed).skipping(self.plan.record.skipped_objects.clone());
@@ -71,8 +71,8 @@ impl UndoSource {
             for recorded in &piece.head.states {
                 let state = decoded(&piece.head.key(), ClusterState::decode(recorded.state.clone()))?;
                 for table in live.iter().filter(|_| state.epoch() > self.moment.state.epoch()) {
-                    let version = state.table_named(&keyspace.name, &table.name);
-                    if let Some(version) = version.filter(|it| self.moment.state.table(it.id).is_none()) {
+                    let version = state.schema().table_named(&keyspace.name, &table.name);
+                    if let Some(version) = version.filter(|it| self.moment.state.schema().table(it.id).is_none()) {
                         successors.insert(version.id, table.id);
                         claims.add_version(table.id, version);
                     }

@@ -97,7 +97,7 @@ impl Fleet {
     }
 
     pub(super) fn keyspace(&self) -> KeyspaceId {
-        self.state.keyspace_named("ks").unwrap().id
+        self.state.schema().keyspace_named("ks").unwrap().id
     }
 
     pub(super) fn put(&self, key: &str, body: Bytes) {

@@ -160,7 +160,7 @@ fn gone(table: &Table) -> CheckedRecord {
 fn world(seed: u64, count: usize) -> World {
     let mut random = Random(seed);
     let state = state();
-    let table = state.table(TABLE).unwrap().clone();
+    let table = state.schema().table(TABLE).unwrap().clone();
     let bits = state.ring().vnode_bits();
     let mut logs: Vec<NodeLog> = (1..=3).map(|node| NodeLog { node: NodeId(node), records: Vec::new() }).collect();
     let (mut records, mut sequences) = (Vec::new(), BTreeMap::new());

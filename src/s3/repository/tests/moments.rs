@@ -176,7 +176,7 @@ fn a_table_that_was_loaded_after_the_backup_is_not_restored_from_it() {
     // The backup was begun at this moment. A piece tells of states before it too, as this one first does.
     learned(BASE - 2_000_000).check_whole(copy).unwrap();
     let moment = learned(BASE);
-    assert!(moment.state.loads().closed().is_empty() && moment.state.table(copy).is_some());
+    assert!(moment.state.loads().closed().is_empty() && moment.state.schema().table(copy).is_some());
     let error = moment.check_whole(copy).unwrap_err();
     assert!(error.class == Class::Invalid && error.reason.contains("table copy was restored after"), "{error}");
     moment.check_whole(TABLE).unwrap();

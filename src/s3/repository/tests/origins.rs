@@ -206,7 +206,7 @@ fn writes(table: &Table, since: Stamp) -> Vec<CheckedRecord> {
 }
 
 fn replicates_vnode_0(state: &ClusterState, node: NodeId) -> bool {
-    state.ring().is_replica(state.keyspace_named("ks").unwrap(), Vnode(0), node)
+    state.ring().is_replica(state.schema().keyspace_named("ks").unwrap(), Vnode(0), node)
 }
 
 #[test]

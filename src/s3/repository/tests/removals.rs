@@ -41,7 +41,7 @@ fn the_final_contents_have_the_writes_that_lagging_nodes_took_after_the_truncate
 
     truncate(&world, 3, last);
     let moment = before(&table).unwrap();
-    assert!(moment.missing().is_empty() && moment.state.table(TABLE).is_some());
+    assert!(moment.missing().is_empty() && moment.state.schema().table(TABLE).is_some());
     moment.check_whole(TABLE).unwrap();
     // As a loading node finds it again.
     let (again, logs) = (world.repository.before(moment.removed()), moment.logs());

@@ -82,7 +82,7 @@ async fn a_plan_reads_one_day_of_headers_and_a_load_only_those_of_its_replicas()
 
         let slice = (fleet.keyspace(), Vnode(0));
         let replicas = |state: &ClusterState| -> BTreeSet<NodeId> {
-            let replicas = state.ring().replicas_of(state.keyspace(slice.0).unwrap(), slice.1);
+            let replicas = state.ring().replicas_of(state.schema().keyspace(slice.0).unwrap(), slice.1);
             replicas.nodes.iter().map(|replica| replica.node).collect()
         };
         let load = repository.moment_again_of((day(2), backup_of(1)), &logs, state_chunk, replicas).await.unwrap();

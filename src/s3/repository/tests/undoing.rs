@@ -28,7 +28,7 @@ fn raised() -> ClusterState {
 
 /// A rewind of the world's table that begins in `state`, and the states in which it loads and is complete.
 fn rewind(state: &ClusterState) -> (Rewind, ClusterState, ClusterState) {
-    let table = state.table(TABLE).unwrap();
+    let table = state.schema().table(TABLE).unwrap();
     let rewound = RewoundTable {
         keyspace: table.keyspace,
         keyspace_name: "ks".to_owned(),
@@ -92,7 +92,7 @@ fn reopen_logs(world: &World, state: &ClusterState) {
 fn undone(world: &World) -> Result<Arc<Moment>> {
     let moment = world.repository.moment_before_swap(&Wanted::All, TABLE, world.manifest.backup);
     let moment = Arc::new(world.runtime.block_on(moment)?);
-    assert_eq!(moment.state.table_named("ks", "kv"), Some(&world.table));
+    assert_eq!(moment.state.schema().table_named("ks", "kv"), Some(&world.table));
     moment.check_whole(TABLE)?;
     let (place, runtime) = ((world.table.keyspace, TABLE), world.runtime.handle().clone());
     let table = Arc::new(TableAt::new(&world.repository, &moment, place, runtime));
@@ -151,7 +151,7 @@ fn an_undo_merges_all_replicas_if_purging_was_suspended_at_the_swap() {
     let undo = UndoBegun {
         restore: RestoreBegun { restore, plan: Bytes::new(), keyspaces, types, tables },
         keyspace_options: BTreeMap::new(),
-        merges: BTreeMap::from([(TABLE, raised().table(TABLE).unwrap().version)]),
+        merges: BTreeMap::from([(TABLE, raised().schema().table(TABLE).unwrap().version)]),
         until: Stamp(SWAP),
         grants: Vec::new(),
         quotas: BTreeMap::new(),

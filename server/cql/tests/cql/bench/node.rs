@@ -127,9 +127,9 @@ impl Node {
             return Err(Error::invalid(&problem.message));
         }
         self.state = Arc::new(run.state);
-        let specs: Vec<TableSpec> = self.state.stored_tables().map(|table| spec(&self.state, table)).collect();
+        let specs: Vec<TableSpec> = self.state.schema().stored_tables().map(|table| spec(&self.state, table)).collect();
         self.store.table_lifecycle().set_tables(&specs)?;
-        self.store.indexer().set_indexes(self.state.tables());
+        self.store.indexer().set_indexes(self.state.schema().tables());
         Ok(())
     }
 
@@ -151,10 +151,10 @@ impl Node {
     /// Moves all data to SSTables without index files, as if the indexes and views were declared later.
     pub fn flush_unindexed(&self) {
         let unindexed = |table: &Arc<Table>| Arc::new(Table { options: Default::default(), ..Table::clone(table) });
-        let tables: Vec<Arc<Table>> = self.state.tables().map(unindexed).collect();
+        let tables: Vec<Arc<Table>> = self.state.schema().tables().map(unindexed).collect();
         self.store.indexer().set_indexes(&tables);
         self.flush();
-        self.store.indexer().set_indexes(self.state.tables());
+        self.store.indexer().set_indexes(self.state.schema().tables());
     }
 
     pub fn read_view(&mut self, request: ReadRequest, source: Arc<ViewSource>) -> Result<ResultPage> {
@@ -255,9 +255,9 @@ fn spec(state: &ClusterState, table: &Arc<Table>) -> TableSpec {
         clustering: table.clustering_types(),
         columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
         content: Content::Whole,
-        live: state.live_columns(table.id),
+        live: state.schema().live_columns(table.id),
         label: TableLabel {
-            keyspace: state.keyspace(table.keyspace).unwrap().name.clone(),
+            keyspace: state.schema().keyspace(table.keyspace).unwrap().name.clone(),
             table: table.name.clone(),
             version: table.version,
             definition: encode_table(table),

@@ -100,7 +100,7 @@ fn refusals_have_the_phrases_that_migration_tools_match() {
 #[test]
 fn tables_accept_any_timestamp_unless_they_say_otherwise() {
     let world = World::with_schema(&format!("{TABLE}; CREATE TABLE b (k int PRIMARY KEY) WITH timestamps = 'bounded'"));
-    let options = |name| &world.state.table_named("ks", name).unwrap().options;
+    let options = |name| &world.state.schema().table_named("ks", name).unwrap().options;
     assert_eq!((options("t").timestamps, options("t").lateness_s), (Timestamps::Any, 864_000));
     assert_eq!((options("b").timestamps, options("b").lateness_s), (Timestamps::Bounded, 3_600));
 }

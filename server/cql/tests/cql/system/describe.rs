@@ -39,7 +39,7 @@ fn the_output_creates_the_same_schema_again() {
         let mut copy = World::new(&["eu/a", "eu/b", "eu/c"]);
         copy.run(&describe(&original, None, target).unwrap().concat());
         assert_eq!(describe(&copy, None, "SCHEMA"), describe(&original, None, "SCHEMA"));
-        assert!(copy.state.types().eq(original.state.types()));
+        assert!(copy.state.schema().types().eq(original.state.schema().types()));
         // Indexes name their columns by ID, which depends on the declared order.
         // The copy also stores the compaction class that was printed for a table without one.
         let options = |table: &Table| TableOptions {
@@ -47,8 +47,8 @@ fn the_output_creates_the_same_schema_again() {
             inert: without_classes(&table.options.inert),
             ..table.options.clone()
         };
-        for table in original.state.tables() {
-            assert_eq!(options(copy.state.table_named("ks", &table.name).unwrap()), options(table));
+        for table in original.state.schema().tables() {
+            assert_eq!(options(copy.state.schema().table_named("ks", &table.name).unwrap()), options(table));
         }
     }
 }

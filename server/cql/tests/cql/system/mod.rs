@@ -128,7 +128,7 @@ impl World {
         let (state, (keyspace, table)) = (&self.state, name.split_once('.').unwrap());
         let estimate = VnodeEstimate { partitions: 10, bytes: 1_000 };
         let estimates = |id| {
-            let is_big = state.table(id).unwrap().name == "big";
+            let is_big = state.schema().table(id).unwrap().name == "big";
             state.ring().vnodes().filter(|_| is_big).map(|vnode| (vnode, estimate)).collect()
         };
         let (schema_version, own) = (system::schema_version(state), NodeId(own));

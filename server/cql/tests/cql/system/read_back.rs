@@ -28,7 +28,7 @@ fn the_class_of_an_index_reads_back_as_it_was_written() {
         ));
         assert_eq!(world.lines("system_schema.indexes", &["options"]), [format!("class_name: {class}, target: v")]);
 
-        let index = &world.state.tables().next().unwrap().options.indexes[0];
+        let index = &world.state.schema().tables().next().unwrap().options.indexes[0];
         assert_eq!(trefoil_meta::cql::spelling::index_class(index), format!("USING '{class}'"));
     }
 }
@@ -50,8 +50,9 @@ fn classes_are_shown_as_they_were_last_given() {
     assert_eq!(shown(&world, "compression"), format!("chunk_length_in_kb: 16, {PACKAGE}.io.compress.SnappyCompressor"));
 
     // `trefoil schema show` keeps to Trefoil's own terms.
-    let (state, keyspace) = (&world.state, world.state.keyspace_named("ks").unwrap());
-    let (inert, tables) = (state.keyspace_options(keyspace.id).unwrap(), state.tables().map(|table| &**table));
+    let (state, keyspace) = (&world.state, world.state.schema().keyspace_named("ks").unwrap());
+    let (inert, tables) =
+        (state.schema().keyspace_options(keyspace.id).unwrap(), state.schema().tables().map(|table| &**table));
     let own = trefoil_meta::cql::describe(keyspace, inert, [], tables);
     assert!(
         own.contains("compaction = {'scaling': 'L8', 'target_size_mib': '160'}") && !own.contains("Strategy"),
@@ -104,7 +105,7 @@ fn a_type_may_have_any_quoted_name() {
     assert_eq!(world.lines("system_schema.columns", &["type"]), ["int", r#"list<frozen<"order-""line">>"#]);
     let mut copy = World::new(&["eu/a", "eu/b", "eu/c"]);
     copy.run(&describe(&world, None, "SCHEMA").unwrap().concat());
-    assert!(copy.state.types().eq(world.state.types()));
+    assert!(copy.state.schema().types().eq(world.state.schema().types()));
 }
 
 #[test]

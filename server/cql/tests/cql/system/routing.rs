@@ -45,7 +45,7 @@ fn walk(ring: &DriverRing, replication: &[(Value, Value)], token: i64) -> BTreeS
 fn check(world: &World) {
     let (ring, tokens) = (world.state.ring(), driver_ring(world));
     for row in world.rows("system_schema.keyspaces") {
-        let Some(keyspace) = world.state.keyspace_named(&show(&row["keyspace_name"])) else { continue };
+        let Some(keyspace) = world.state.schema().keyspace_named(&show(&row["keyspace_name"])) else { continue };
         let Value::Map(replication) = &row["replication"] else { panic!("{row:?}") };
         for vnode in ring.vnodes() {
             let real: BTreeSet<NodeId> = ring.replicas_of(keyspace, vnode).nodes.iter().map(|it| it.node).collect();
@@ -94,7 +94,7 @@ fn carry_out(world: &mut World, mut between: impl FnMut(&World)) {
         world.apply(&Entry::Topology(TopologyChange::Advance { phase, vnodes })).unwrap();
         between(world);
     }
-    world.apply(&Entry::Topology(TopologyChange::Finish { plan: world.state.plan().unwrap().id })).unwrap();
+    world.apply(&Entry::Topology(TopologyChange::Finish { plan: world.state.topology().plan().unwrap().id })).unwrap();
 }
 
 proptest! {

@@ -22,7 +22,7 @@ fn each_node_has_its_own_state_of_the_visible_views() {
         let select = format!("SELECT * FROM {table} WHERE k IS NOT NULL");
         world.run(&format!("CREATE MATERIALIZED VIEW {view} AS {select} PRIMARY KEY (k)"));
     }
-    let id = |table: &str| world.state.table_named("ks", table).unwrap().id;
+    let id = |table: &str| world.state.schema().table_named("ks", table).unwrap().id;
     let built = || BTreeSet::from([(id("t"), "done".to_owned()), (id("u"), "hidden_done".to_owned())]);
     let facts = Facts {
         state: &world.state,

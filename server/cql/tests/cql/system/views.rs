@@ -134,7 +134,7 @@ fn drivers_and_cqlsh_see_a_view_if_they_see_its_table() {
     }
     let mut copy = World::new(&["eu/a", "eu/b", "eu/c"]);
     copy.run(&describe(&world, None, "SCHEMA").unwrap().concat());
-    let views = |world: &World| world.state.table_named("ks", "t").unwrap().options.views.clone();
+    let views = |world: &World| world.state.schema().table_named("ks", "t").unwrap().options.views.clone();
     assert_eq!(views(&copy), views(&world));
     world.sight = Sight(Some("wide"));
     assert!(world.lines("system_schema.views", &shown).is_empty() && describe(&world, None, "ks.mv").is_err());
@@ -155,7 +155,7 @@ fn create_warns_if_a_lookup_asks_several_sets_of_replicas() {
 fn truncation_rewinds_and_restores_keep_views() {
     let mut world = with_view();
     world.run("TRUNCATE t");
-    let live = world.state.table_named("ks", "t").unwrap().clone();
+    let live = world.state.schema().table_named("ks", "t").unwrap().clone();
     let (keyspace_name, name, new) = ("ks".to_owned(), "t".to_owned(), TableId(Uuid::from_u128(900)));
     let rewound = RewoundTable {
         keyspace: live.keyspace,
@@ -172,7 +172,7 @@ fn truncation_rewinds_and_restores_keep_views() {
     world.apply(&Entry::RewindBegun { rewind, plan: Default::default() }).unwrap();
     assert!(world.execute("DROP MATERIALIZED VIEW mv").unwrap_err().message.contains("being rewound"));
     world.apply(&Entry::Restored(id)).unwrap();
-    assert_eq!(world.state.view_named("ks", "mv").unwrap().0.id, new);
+    assert_eq!(world.state.schema().view_named("ks", "mv").unwrap().0.id, new);
 
     let restore = |world: &mut World, name: &str, id: u128| {
         let table = Table { id: TableId(Uuid::from_u128(id)), name: name.to_owned(), ..Table::clone(&live) };

@@ -402,11 +402,11 @@ pub(crate) fn scope_named(state: &ClusterState, keyspace: &str, table: Option<&v
     let missing = |detail: v1::InvalidDetail| v1::Error::not_found(detail).into_status();
     match (keyspace, table) {
         ("", None) => Ok(Scope::All),
-        (name, None) => match state.keyspace_named(name) {
+        (name, None) => match state.schema().keyspace_named(name) {
             Some(keyspace) => Ok(Scope::Keyspace(keyspace.id)),
             None => Err(missing(v1::InvalidDetail::new(format!("there is no keyspace {name}")))),
         },
-        ("", Some(v1::TableRef { keyspace, name, .. })) => match state.table_named(keyspace, name) {
+        ("", Some(v1::TableRef { keyspace, name, .. })) => match state.schema().table_named(keyspace, name) {
             Some(table) => Ok(Scope::Table(table.id)),
             None => Err(missing(v1::InvalidDetail::new("there is no such table").table(keyspace, name))),
         },
@@ -416,11 +416,11 @@ pub(crate) fn scope_named(state: &ClusterState, keyspace: &str, table: Option<&v
 
 /// Describes a scope by name, or by ID if the keyspace or table has been dropped.
 fn scope(scope: Scope, state: &ClusterState) -> String {
-    let keyspace_name = |id| state.keyspace(id).map(|keyspace| keyspace.name.clone());
+    let keyspace_name = |id| state.schema().keyspace(id).map(|keyspace| keyspace.name.clone());
     match scope {
         Scope::All => "everything".to_owned(),
         Scope::Keyspace(id) => format!("keyspace {}", keyspace_name(id).unwrap_or_else(|| id.0.to_string())),
-        Scope::Table(id) => match state.tables().find(|table| table.id == id) {
+        Scope::Table(id) => match state.schema().tables().find(|table| table.id == id) {
             Some(table) => format!("table {}.{}", keyspace_name(table.keyspace).unwrap_or_default(), table.name),
             None => format!("table {}", id.0),
         },

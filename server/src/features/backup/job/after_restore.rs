@@ -42,7 +42,7 @@ pub(super) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
 
 /// The users' tables in a scope.
 pub(super) fn tables_in(scope: Scope, state: &ClusterState) -> Vec<TableId> {
-    let tables = scope.keyspaces(state).flat_map(|keyspace| state.tables_in(keyspace));
+    let tables = scope.keyspaces(state).flat_map(|keyspace| state.schema().tables_in(keyspace));
     tables.map(|table| table.id).filter(|table| scope.covers(Scope::Table(*table), state)).collect()
 }
 
@@ -136,7 +136,7 @@ impl BackupContext {
                 .filter(|it| began_after(it, ended) && it.scope.covers(Scope::Table(table), &state))
                 .collect();
 
-            let mut is_settled = state.table(table).is_none();
+            let mut is_settled = state.schema().table(table).is_none();
             for complete in later.iter().filter(|it| it.phase == Phase::Complete) {
                 // While another restore runs, every backup lacks that one's tables.
                 is_settled = is_settled

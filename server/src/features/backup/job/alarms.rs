@@ -77,9 +77,10 @@ pub(crate) fn restore_unprotected(shared: &Shared) -> Option<String> {
     let now_us = clock::wall_us();
     let due = Stamp(now_us - archive.rpo_max().as_micros() as i64);
     let late = archive.unprotected().at_risk(Stamp(now_us)).into_iter().filter(|(_, ended)| *ended < due);
-    let tables = late.filter_map(|(id, _)| state.table(id));
-    let names: Vec<String> =
-        tables.filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))).collect();
+    let tables = late.filter_map(|(id, _)| state.schema().table(id));
+    let names: Vec<String> = tables
+        .filter_map(|table| Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name)))
+        .collect();
     (!names.is_empty())
         .then(|| format!("no backup holds restored table {} yet; see `trefoil backup status`", some_of(names)))
 }

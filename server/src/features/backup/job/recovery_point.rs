@@ -99,7 +99,7 @@ impl BackupContext {
         }
 
         let mut outcome = Ok(true);
-        if state.keyspaces().next().is_some() && followed.read_at.is_none_or(|at| at.elapsed() >= patience) {
+        if state.schema().keyspaces().next().is_some() && followed.read_at.is_none_or(|at| at.elapsed() >= patience) {
             let repository = self.archive.reader();
             let buckets = available_buckets(&repository);
             outcome = tokio::select! {

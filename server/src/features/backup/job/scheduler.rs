@@ -219,7 +219,7 @@ impl BackupContext {
         let Some(every) = self.archive.settings.every else { return false };
         // The backup of a replacement cluster that is still empty would be mistaken for the lost cluster's.
         let state = self.shared.cluster.load();
-        if state.keyspaces().next().is_none() || is_all_restoring(Scope::All, &state) {
+        if state.schema().keyspaces().next().is_none() || is_all_restoring(Scope::All, &state) {
             return false;
         }
 

@@ -71,7 +71,10 @@ pub(super) async fn await_turn(
         let is_held = |(keyspace, vnode): Slice| {
             let ring = state.ring();
             let node = shared.identity.node;
-            state.keyspace(keyspace).is_some_and(|it| ring.owns(node, vnode) && ring.is_holder(it, vnode, node))
+            state
+                .schema()
+                .keyspace(keyspace)
+                .is_some_and(|it| ring.owns(node, vnode) && ring.is_holder(it, vnode, node))
         };
         let reconciled = |slice| match is_held(slice) {
             true => shared.replication.exchange.lock().reconciled(slice),

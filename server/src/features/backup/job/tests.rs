@@ -96,7 +96,7 @@ impl Alone {
         let mut mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::copy_from_slice(&key)));
         let row = Row { cells: vec![(ColumnId(2), cell)], ..Row::default() };
         mutation.rows = vec![(ClusteringKey::encode(&[], &[]).unwrap(), row)];
-        let keyspace = cluster().table(TABLE).unwrap().keyspace;
+        let keyspace = cluster().schema().table(TABLE).unwrap().keyspace;
         let name = MutationName { origin: NODE, incarnation: 1, sequence: self.written };
         let record = CheckedRecord::encode(RecordKind::Named(name), keyspace, stamp, &mutation);
         let mut ends = Vec::new();

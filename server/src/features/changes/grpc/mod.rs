@@ -162,7 +162,7 @@ impl ChangesService {
 
     fn find_table(&self, request: &v1::ChangesRequest) -> Result<TableId, Status> {
         let state = self.admin.cluster.state();
-        let table = state.table_named(&request.keyspace, &request.table);
+        let table = state.schema().table_named(&request.keyspace, &request.table);
         // A node that is cut off may have missed the CREATE or ALTER.
         if table.is_none_or(|table| state.change_stream(table.id).is_none())
             && let Some(obstacle) = client_obstacle(self.lane.shared())

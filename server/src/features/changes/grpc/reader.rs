@@ -48,7 +48,7 @@ pub(super) struct TableReader {
 
 impl EventReader for TableReader {
     fn schema(&self, state: &ClusterState, table: TableId) -> Result<v1::ChangeSchema, Status> {
-        let table = state.table(table).ok_or_else(schema_behind)?;
+        let table = state.schema().table(table).ok_or_else(schema_behind)?;
         Ok(encoder::schema(table))
     }
 
@@ -225,7 +225,7 @@ impl TableReader {
 
         // A column that was dropped meanwhile would appear as null, which it may never have been.
         let state = self.fragments.lane.shared().cluster.load_full();
-        if state.table(read.table).is_none_or(|current| current.version != table.table.version) {
+        if state.schema().table(read.table).is_none_or(|current| current.version != table.table.version) {
             return Err(schema_behind());
         }
 
@@ -241,7 +241,7 @@ impl TableReader {
         let epoch = read.state.epoch();
         let omits_unknown = epoch.generation > 0 && newest_epoch(self.fragments.lane.shared()) <= epoch;
 
-        let next_column = read.state.next_column(read.table).filter(|_| !omits_unknown);
+        let next_column = read.state.schema().next_column(read.table).filter(|_| !omits_unknown);
         let mut encoder = Encoder::new(&table.table, next_column, self.form, read.vnode);
         encoder.has_ordered_keys = self.has_ordered_keys;
         encoder.omits_large_values = self.omits_large_values;

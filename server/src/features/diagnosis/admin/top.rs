@@ -103,8 +103,8 @@ fn invalid(reason: String) -> Status {
 fn hottest(sample: Sample, limit: usize, states: &[&ClusterState]) -> v1::TopResponse {
     let find = |id: TableId| {
         states.iter().find_map(|state| {
-            let table = state.table(id)?;
-            Some((state.keyspace(table.keyspace)?.name.clone(), table))
+            let table = state.schema().table(id)?;
+            Some((state.schema().keyspace(table.keyspace)?.name.clone(), table))
         })
     };
 

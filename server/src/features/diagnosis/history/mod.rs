@@ -55,7 +55,7 @@ impl History {
             before = now;
             self.own.lock().append(vec![sample.clone()]);
             let state = self.cluster.state();
-            TABLES.rotate(clock::now(), |table| state.table(table).is_some());
+            TABLES.rotate(clock::now(), |table| state.schema().table(table).is_some());
 
             let chosen = keeper_of(state.ring(), self.cluster.node(), &self.cluster.shared.peers.alive());
             let latest = (chosen == keeper).then_some(sample);

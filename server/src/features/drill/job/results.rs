@@ -24,8 +24,8 @@ pub(crate) struct TableResult {
 }
 
 fn name(state: &ClusterState, id: TableId) -> Option<String> {
-    let table = state.table(id)?;
-    Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
+    let table = state.schema().table(id)?;
+    Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name))
 }
 
 /// This node's results.

@@ -281,7 +281,7 @@ impl<'a> Run<'a> {
         let samples = self.open_samples();
         for (sample, done) in samples.iter().zip(0..) {
             self.drills.show("comparing", done, samples.len() as u64);
-            let live = now.live_columns(sample.table);
+            let live = now.schema().live_columns(sample.table);
             let comparison = compare(scratch, sample, (now_s, live.as_ref()), &mut || self.budget.pace())?;
             self.outcome.findings.insert(sample.table, judge.finding(sample, &comparison));
         }

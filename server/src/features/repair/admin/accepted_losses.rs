@@ -21,7 +21,7 @@ impl AcceptedLosses {
         let Some(accepted_at) = pending.get(&keyspace.id).copied() else { return true };
         let verified_at = |table| state.repairs().verification(table).and_then(|record| record.verified_at);
         let is_audited = state.ring().vnodes().all(|vnode| state.names_tell((keyspace.id, vnode)))
-            || state.tables_in(keyspace).all(|table| verified_at(table.id) > Some(accepted_at));
+            || state.schema().tables_in(keyspace).all(|table| verified_at(table.id) > Some(accepted_at));
         if is_audited {
             pending.remove(&keyspace.id);
         }

@@ -12,7 +12,7 @@ use crate::auth::Call;
 /// The alarm `replica_conflict`.
 pub(crate) fn alarm(state: &ClusterState) -> Option<String> {
     let conflicts = state.repairs().conflicts().all();
-    let table = state.table(conflicts.first()?.table)?;
+    let table = state.schema().table(conflicts.first()?.table)?;
     let others = if conflicts.iter().all(|conflict| conflict.table == table.id) { "" } else { " and others" };
     let odd: BTreeSet<_> = conflicts.iter().flat_map(|conflict| &conflict.odd).collect();
     let odd: Vec<String> = odd.into_iter().map(|node| format!("node {}", node.0)).collect();
@@ -20,7 +20,7 @@ pub(crate) fn alarm(state: &ClusterState) -> Option<String> {
     Some(format!(
         "replicas that received the same writes hold different values in table {}.{}{others}; check the memory of {}. \
          `trefoil repair start --wait` lists the keys, and clears this alarm once they are written again",
-        state.keyspace(table.keyspace)?.name,
+        state.schema().keyspace(table.keyspace)?.name,
         table.name,
         odd.join(", ")
     ))
@@ -36,9 +36,12 @@ pub(crate) fn with_conflicts(admin: &RepairAdmin, caller: &Call, mut job: v1::Re
     let state = admin.cluster.state();
     let shows_keys = caller.may(Right::Repair, Object::Cluster);
     let message = |conflict: &Conflict| {
-        let table = state.table(conflict.table).filter(|it| scope.table.is_empty() || scope.table == it.name)?;
-        let keyspace =
-            state.keyspace(table.keyspace).filter(|it| scope.keyspace.is_empty() || scope.keyspace == it.name)?;
+        let table =
+            state.schema().table(conflict.table).filter(|it| scope.table.is_empty() || scope.table == it.name)?;
+        let keyspace = state
+            .schema()
+            .keyspace(table.keyspace)
+            .filter(|it| scope.keyspace.is_empty() || scope.keyspace == it.name)?;
         Some(v1::RepairConflict {
             table: format!("{}.{}", keyspace.name, table.name),
             vnode: conflict.vnode.0,

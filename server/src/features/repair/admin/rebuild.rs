@@ -35,7 +35,7 @@ impl RebuildAdmin {
     /// Shows the vnodes that await a rebuild, or accepts their loss, on the named nodes or on all.
     pub(crate) async fn rebuild(&self, request: v1::RebuildRequest) -> Result<v1::RebuildResponse, Status> {
         let v1::RebuildRequest { action, nodes, keyspace } = request;
-        if !keyspace.is_empty() && self.cluster.state().keyspace_named(&keyspace).is_none() {
+        if !keyspace.is_empty() && self.cluster.state().schema().keyspace_named(&keyspace).is_none() {
             return Err(
                 v1::Error::not_found(v1::InvalidDetail::new(format!("there is no keyspace {keyspace}"))).into_status()
             );
@@ -59,7 +59,7 @@ impl RebuildAdmin {
         let mut keyspaces = BTreeMap::new();
         for waiting in answers.iter().flat_map(|answer| &answer.waiting) {
             let is_given_up = !waiting.accepted && (waiting.found > 0 || waiting.needed == 0);
-            let keyspace = state.keyspace_named(&waiting.keyspace).filter(|_| is_given_up);
+            let keyspace = state.schema().keyspace_named(&waiting.keyspace).filter(|_| is_given_up);
             keyspaces.extend(keyspace.map(|keyspace| (keyspace.id, keyspace.name.clone())));
         }
         if !keyspaces.is_empty() {
@@ -67,7 +67,7 @@ impl RebuildAdmin {
             commit_everywhere(&self.cluster, Entry::History(HistoryChange::Lost { loss })).await?;
         }
 
-        let asked = state.keyspace_named(keyspace).map(|keyspace| keyspace.id);
+        let asked = state.schema().keyspace_named(keyspace).map(|keyspace| keyspace.id);
         let times: BTreeSet<Stamp> =
             nodes.iter().flat_map(|node| unaccepted(&state, *node, asked)).map(|(at, _)| at).collect();
         if !times.is_empty() {
@@ -96,7 +96,7 @@ impl RebuildAdmin {
         let keyspace = match call.keyspace.as_str() {
             "" => None,
             name => {
-                let keyspace = state.keyspace_named(name);
+                let keyspace = state.schema().keyspace_named(name);
                 Some(
                     keyspace
                         .ok_or_else(|| Status::unavailable("the node does not know this keyspace yet; try again"))?
@@ -117,7 +117,7 @@ impl RebuildAdmin {
 
         let mut told: Vec<v1::WaitingVnodes> = Vec::new();
         for Waiting { slice: (keyspace, vnode), needed, found, why_not, demand } in waiting {
-            let Some(keyspace) = state.keyspace(keyspace) else { continue };
+            let Some(keyspace) = state.schema().keyspace(keyspace) else { continue };
             if call.action() == v1::RebuildAction::AcceptLoss && demand == Demand::WhatIsLeft {
                 self.accepted_losses.add(keyspace.id, repair::job::time(&self.cluster.shared));
                 tracing::warn!(
@@ -140,7 +140,8 @@ impl RebuildAdmin {
             merge_waiting(&mut told, one);
         }
 
-        let is_asked = |id: KeyspaceId| keyspace.is_none_or(|asked| asked == id) && state.keyspace(id).is_some();
+        let is_asked =
+            |id: KeyspaceId| keyspace.is_none_or(|asked| asked == id) && state.schema().keyspace(id).is_some();
         let mut failures = replication.rebuild_failures();
         failures.retain(|failure| is_asked(failure.slice.0) && !failure.lacks_replicas);
         let withdrawn = self.cluster.shared.replica.store().withdrawn();
@@ -180,7 +181,7 @@ fn group_failures(failures: Vec<Failure>, state: &ClusterState) -> Vec<v1::Faili
     }
 
     let named = groups.into_iter().filter_map(|((keyspace, reason), group)| {
-        Some(v1::FailingVnodes { keyspace: state.keyspace(keyspace)?.name.clone(), reason, ..group })
+        Some(v1::FailingVnodes { keyspace: state.schema().keyspace(keyspace)?.name.clone(), reason, ..group })
     });
     named.collect()
 }

@@ -84,13 +84,13 @@ fn newer_tables(state: &ClusterState, job: &RepairJob) -> String {
     }
 
     let mut names = Vec::new();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         let mut regions = keyspace.replication.iter().filter(|(_, copies)| **copies > 0);
         if !keyspace.replication.is_empty() && !regions.any(|(region, _)| job.spec.includes(region)) {
             continue;
         }
 
-        for table in state.tables_in(keyspace) {
+        for table in state.schema().tables_in(keyspace) {
             let is_in_scope = match &job.spec.scope {
                 RepairScope::All => true,
                 RepairScope::Keyspace { keyspace: name } => *name == keyspace.name,
@@ -178,8 +178,8 @@ pub(super) fn mode_message(mode: RepairMode) -> v1::RepairMode {
 /// When each table was last proven equal.
 pub(crate) fn verifications(state: &ClusterState, now: Stamp) -> Vec<v1::TableVerification> {
     let mut all = Vec::new();
-    for keyspace in state.keyspaces() {
-        all.extend(state.tables_in(keyspace).map(|table| {
+    for keyspace in state.schema().keyspaces() {
+        all.extend(state.schema().tables_in(keyspace).map(|table| {
             let record = state.repairs().verification(table.id);
             v1::TableVerification {
                 keyspace: keyspace.name.clone(),

@@ -16,7 +16,10 @@ impl RepairAdmin {
         let v1::VerifyRequest { table, name_at_most } = request;
         let state = self.cluster.state();
         let id = table_named(&state, &table.ok_or_else(table_missing)?)?;
-        let known = state.table(id).and_then(|table| Some((state.keyspace(table.keyspace)?.clone(), table.clone())));
+        let known = state
+            .schema()
+            .table(id)
+            .and_then(|table| Some((state.schema().keyspace(table.keyspace)?.clone(), table.clone())));
         let (keyspace, table) = known.ok_or_else(table_missing)?;
         Ok(Box::pin(self.verifier.verify(keyspace, table, name_at_most)))
     }

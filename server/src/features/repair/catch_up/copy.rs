@@ -31,8 +31,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The replicas and tables of a keyspace vnode in `state`, on which a copy depends; `None` if the keyspace was dropped.
 pub(super) fn ground(state: &ClusterState, slice: Slice) -> Option<Ground> {
-    let replicas = state.ring().holders_of(state.keyspace(slice.0)?, slice.1).replicas;
-    let tables = state.stored_tables().filter(|table| table.keyspace == slice.0).map(|table| table.id).collect();
+    let replicas = state.ring().holders_of(state.schema().keyspace(slice.0)?, slice.1).replicas;
+    let tables =
+        state.schema().stored_tables().filter(|table| table.keyspace == slice.0).map(|table| table.id).collect();
     Some(Ground { replicas, tables })
 }
 
@@ -118,7 +119,7 @@ pub(super) fn count_import(cluster: &Cluster, node: NodeId) {
 }
 
 pub(super) fn table_name(cluster: &Cluster, table: TableId) -> String {
-    cluster.shared.cluster.load().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
+    cluster.shared.cluster.load().schema().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
 }
 
 /// Reads a page from a replica, which makes it durable first. `known` are the digests of pages that need not be sent.

@@ -184,7 +184,8 @@ impl Rounds {
         let saved = off_runtime(move || {
             replication.streaming().sessions.expire(clock::now());
             replication.forget_dropped(&state);
-            if let Err(error) = replication.store.table_lifecycle().forget_keyspaces(|id| state.is_keyspace_dropped(id))
+            if let Err(error) =
+                replication.store.table_lifecycle().forget_keyspaces(|id| state.schema().is_keyspace_dropped(id))
             {
                 tracing::warn!(%error, "cannot remove dropped keyspaces from the manifest; retrying");
             }

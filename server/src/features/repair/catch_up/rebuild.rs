@@ -127,10 +127,11 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Rebui
     let mut files = BTreeSet::new();
     let withdrawn = replication.store.withdrawn();
     for file in replication.store.quarantines().quarantined() {
-        let Some(table) = state.table(file.table).filter(|table| state.loads().restore_of(table.id).is_none()) else {
+        let Some(table) = state.schema().table(file.table).filter(|table| state.loads().restore_of(table.id).is_none())
+        else {
             continue;
         };
-        let Some(keyspace) = state.keyspace(table.keyspace) else { continue };
+        let Some(keyspace) = state.schema().keyspace(table.keyspace) else { continue };
         files.insert(file.id);
         for vnode in file.vnodes.iter().flat_map(|(first, last)| (first.0..=last.0).map(Vnode)) {
             // A loss ends a move, so only the old set can rebuild the vnode.
@@ -196,12 +197,12 @@ async fn rebuild_keyspace(
     let state = cluster.shared.cluster.load_full();
     let under_restore =
         |table: &&Arc<Table>| table.keyspace == keyspace && state.loads().restore_of(table.id).is_some();
-    if let Some(table) = state.tables().find(|table| under_restore(table)) {
+    if let Some(table) = state.schema().tables().find(|table| under_restore(table)) {
         let error = RebuildError::Restoring(table.name.clone());
         replication.rebuild_failed(vnodes.iter().map(|vnode| (keyspace, *vnode)), &error);
         return Err(error);
     }
-    if state.keyspace(keyspace).is_none() {
+    if state.schema().keyspace(keyspace).is_none() {
         // The keyspace was dropped, so nothing reads it and its tables are being removed.
         return Ok(());
     }

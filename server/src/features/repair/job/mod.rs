@@ -63,9 +63,9 @@ pub(crate) async fn time_to_record(shared: &Shared) -> Stamp {
 pub(crate) fn overdue_alarm(shared: &Shared) -> Option<String> {
     let state = shared.cluster.load();
     let now = time(shared);
-    let mut overdue = state.tables().filter(|table| state.repairs().is_verification_overdue(table.id, now));
+    let mut overdue = state.schema().tables().filter(|table| state.repairs().is_verification_overdue(table.id, now));
     let first = overdue.next()?;
-    let name = format!("{}.{}", state.keyspace(first.keyspace)?.name, first.name);
+    let name = format!("{}.{}", state.schema().keyspace(first.keyspace)?.name, first.name);
 
     let subject = match overdue.count() {
         0 => format!("table {name} has"),

@@ -97,8 +97,8 @@ impl Comparer {
             return self.due.clear();
         }
 
-        self.due.retain(|slice, _| state.keyspace(slice.0).is_some() && !state.names_tell(*slice));
-        for keyspace in state.keyspaces() {
+        self.due.retain(|slice, _| state.schema().keyspace(slice.0).is_some() && !state.names_tell(*slice));
+        for keyspace in state.schema().keyspaces() {
             self.compare_keyspace(keyspace.id).await;
         }
     }
@@ -130,7 +130,7 @@ impl Comparer {
         let mut recorded_at = clock::now();
         loop {
             let state = self.verifier.cluster.state();
-            let Some(keyspace) = state.keyspace(id) else { return };
+            let Some(keyspace) = state.schema().keyspace(id) else { return };
             let Some(batch) = self.next_batch(&state, keyspace, &pass).filter(|_| self.is_in_charge()) else {
                 return self.record(keyspace, results).await;
             };
@@ -174,7 +174,8 @@ impl Comparer {
         });
         due.sort_by_key(|vnode| self.due[&(keyspace.id, *vnode)].at);
 
-        let size = (pass.size.vnodes() as usize).min(AUDIT_UNITS_MAX / state.tables_in(keyspace).count().max(1));
+        let size =
+            (pass.size.vnodes() as usize).min(AUDIT_UNITS_MAX / state.schema().tables_in(keyspace).count().max(1));
         let oldest = *due.first()?;
         batches(state, keyspace, due.into_iter(), size).into_iter().find(|batch| batch[0] == oldest)
     }

@@ -95,7 +95,7 @@ impl Verifier {
         keyspace: &Keyspace,
         batch: &[Vnode],
     ) -> BTreeMap<Vnode, Option<Unproven>> {
-        let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
+        let tables: Vec<Arc<Table>> = state.schema().tables_in(keyspace).cloned().collect();
         if tables.iter().any(|table| state.loads().restore_of(table.id).is_some()) {
             return batch.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect_map();
         }

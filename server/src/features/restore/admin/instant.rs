@@ -73,7 +73,9 @@ impl RestoreAdmin {
             });
         };
 
-        for keyspace in open.tables.iter().filter_map(|table| state.keyspace(state.table(*table)?.keyspace)) {
+        for keyspace in
+            open.tables.iter().filter_map(|table| state.schema().keyspace(state.schema().table(*table)?.keyspace))
+        {
             let what = Some(What::Keyspace(keyspace.name.clone()));
             access::check_restore(caller, &v1::RestoreRequest { what, ..Default::default() }, &to, own.as_ref())?;
         }

@@ -203,7 +203,8 @@ impl LoadPlanner {
         }
 
         // The entry pauses a running plan.
-        let observations = if state.plan().is_some() { self.driver.observe(false).await } else { Default::default() };
+        let observations =
+            if state.topology().plan().is_some() { self.driver.observe(false).await } else { Default::default() };
         let alive = Arc::clone(&self.cluster.shared.peers.alive());
         if let Some(last) = LastCopies::discarded_by(state, entry, &alive, &observations) {
             return Err(schema::admin::refused(last.refusal("restore").into(), state));

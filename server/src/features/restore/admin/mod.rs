@@ -125,7 +125,7 @@ impl RestoreAdmin {
         // Planning can take minutes, in which the schema may have changed.
         let state = self.cluster.state();
         let refused = |refusal: Refusal| schema::admin::refused(refusal.into(), &state);
-        planned.told.warnings.extend(state.check_restored_types(&planned.begun.types).map_err(refused)?);
+        planned.told.warnings.extend(state.schema().check_restored_types(&planned.begun.types).map_err(refused)?);
         let (_, warnings) = self
             .planner
             .try_entry(&state, &planned.entry(), (planned.begun.restore, planned.begun.tables.len()))
@@ -158,8 +158,8 @@ impl RestoreAdmin {
             Err(error) => v1::NodeRestore { node: node.0, share: None, error: error.to_string() },
         });
         let tables = tables.iter().filter_map(|id| {
-            let table = state.table(*id)?;
-            Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
+            let table = state.schema().table(*id)?;
+            Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name))
         });
 
         let record = v1::RestoreRecord::decode(plan.clone()).unwrap_or_default();
@@ -316,7 +316,7 @@ impl RestoreAdmin {
         // It had finished, or had been cancelled, before the entry was applied.
         if proposed.applied == Applied::AlreadySo {
             let after = latest().await?;
-            if known.tables.iter().any(|table| after.table(*table).is_some()) {
+            if known.tables.iter().any(|table| after.schema().table(*table).is_some()) {
                 return Err(too_late());
             }
         }

@@ -179,7 +179,7 @@ impl Task {
             }
 
             sources.retain(|node| shared.peers.alive().contains(node));
-            let keyspace = state.keyspace(slice.0).map_or("", |keyspace| &keyspace.name);
+            let keyspace = state.schema().keyspace(slice.0).map_or("", |keyspace| &keyspace.name);
             let mut copied = Err(ReplicaCopyError::NoSource { keyspace: keyspace.to_owned(), vnode: slice.1 });
             for source in sources {
                 copied = compare(&context.cluster, slice, source).await.map_err(ReplicaCopyError::Comparison);
@@ -206,8 +206,8 @@ impl Task {
 pub(crate) fn alarm(shared: &Shared) -> Option<String> {
     let state = shared.cluster.load();
     let name = |id| {
-        let table = state.table(id)?;
-        Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
+        let table = state.schema().table(id)?;
+        Some(format!("{}.{}", state.schema().keyspace(table.keyspace)?.name, table.name))
     };
 
     let unreadable =

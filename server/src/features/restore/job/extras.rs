@@ -94,7 +94,7 @@ pub(super) fn later_writes(hazard: &Hazard) -> v1::LaterWrites {
 
 fn summarize(moment: &Moment, salvage: &Salvage, asked: &Wanted, selection: &Selection) -> v1::SalvagePlan {
     let keyspaces: BTreeSet<_> = selection.sources.iter().map(|(_, keyspace, _)| keyspace.id).collect();
-    let new = selection.sources.iter().filter(|(table, ..)| salvage.consistent_state.table(*table).is_none());
+    let new = selection.sources.iter().filter(|(table, ..)| salvage.consistent_state.schema().table(*table).is_none());
     v1::SalvagePlan {
         through_us: salvage.through.0,
         writes: salvage.writes(moment.point(), &keyspaces),
@@ -120,9 +120,9 @@ fn reduced_tables(salvage: &Salvage, asked: &Wanted) -> Vec<String> {
     };
 
     let mut reduced = Vec::new();
-    for old in before.tables().filter(|table| asked.includes(table, before)) {
-        let Some(keyspace) = before.keyspace(old.keyspace) else { continue };
-        if !after.table_named(&keyspace.name, &old.name).is_some_and(|new| keeps(old, new)) {
+    for old in before.schema().tables().filter(|table| asked.includes(table, before)) {
+        let Some(keyspace) = before.schema().keyspace(old.keyspace) else { continue };
+        if !after.schema().table_named(&keyspace.name, &old.name).is_some_and(|new| keeps(old, new)) {
             reduced.push(format!("{}.{}", keyspace.name, old.name));
         }
     }

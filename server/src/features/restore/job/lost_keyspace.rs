@@ -20,8 +20,8 @@ pub(super) async fn resolve(
     here: &ClusterState,
 ) -> Result<Option<String>, v1::Error> {
     let (name, table, is_absent) = match asked {
-        Wanted::Keyspace(name) => (name, "", here.keyspace_named(name).is_none()),
-        Wanted::Table(name, table) => (name, table.as_str(), here.table_named(name, table).is_none()),
+        Wanted::Keyspace(name) => (name, "", here.schema().keyspace_named(name).is_none()),
+        Wanted::Table(name, table) => (name, table.as_str(), here.schema().table_named(name, table).is_none()),
         Wanted::All => return Ok(None),
     };
     let removed = match &request.before_removal {

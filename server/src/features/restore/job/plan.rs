@@ -106,7 +106,7 @@ pub async fn plan(
         .what
         .clone()
         .ok_or_else(|| invalid("the request does not say what to restore: everything, a keyspace or a table"))?;
-    if matches!(what, What::All(_)) && state.keyspaces().next().is_some() {
+    if matches!(what, What::All(_)) && state.schema().keyspaces().next().is_some() {
         let text = "a full restore needs a cluster without keyspaces; restore one keyspace or table, use a new \
              cluster, or first drop the keyspaces of an earlier attempt; to restore only roles or settings, omit --all";
         return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into());
@@ -125,7 +125,7 @@ pub async fn plan(
     let repository = around_damage(repository, suspects, &request, &what).await?;
     let (moment, after_latest) = moment(&repository, &request, &what).await?;
     let moment = Arc::new(moment);
-    if moment.state.keyspaces().next().is_none() {
+    if moment.state.schema().keyspaces().next().is_none() {
         return Err(no_keyspaces(&moment, &source));
     }
     check_level(&state, &moment)?;
@@ -137,7 +137,7 @@ pub async fn plan(
         let refusal = v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied);
         return Err(with_hazard(refusal, first.kind).into());
     }
-    let exists = |keyspace: &Arc<Keyspace>| state.keyspace_named(&keyspace.name).is_some();
+    let exists = |keyspace: &Arc<Keyspace>| state.schema().keyspace_named(&keyspace.name).is_some();
     if wanted.tables.is_empty() && types.is_empty() && wanted.keyspaces.iter().all(exists) {
         return Err(PlanError::Nothing(format!("the keyspace had no tables in {source} at {}", moment.at)));
     }
@@ -388,7 +388,7 @@ fn asked(what: &What) -> Wanted {
 /// The tables to restore. A single table that the backup lacks is an error; among others it is left out.
 fn select(moment: &Moment, what: &What, table_as: &str) -> Result<Selection, v1::Error> {
     if let What::Table(named) = what
-        && let Some(table) = moment.state.table_named(&named.keyspace, &named.name)
+        && let Some(table) = moment.state.schema().table_named(&named.keyspace, &named.name)
     {
         moment.check_table(table.id).map_err(hazardous)?;
     }
@@ -489,7 +489,7 @@ fn describe_plan(
         ..v1::RestorePlan::default()
     };
 
-    let is_new = |name: &&String| state.keyspace_named(name).is_none();
+    let is_new = |name: &&String| state.schema().keyspace_named(name).is_none();
     plan.keyspaces = keyspaces.iter().map(|(name, _)| name).filter(is_new).cloned().collect();
     plan.absent = moment.manifest.absent.iter().map(|absent| format!("{}: {}", absent.node, absent.reason)).collect();
     plan.absent.extend(texts(&wanted.left_out));

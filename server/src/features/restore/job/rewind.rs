@@ -145,7 +145,7 @@ impl RewindGoal {
 
     /// The IDs that the tables have in `state`.
     fn tables_in(&self, state: &ClusterState) -> BTreeSet<TableId> {
-        self.names.iter().filter_map(|(keyspace, name)| Some(state.table_named(keyspace, name)?.id)).collect()
+        self.names.iter().filter_map(|(keyspace, name)| Some(state.schema().table_named(keyspace, name)?.id)).collect()
     }
 
     /// The smallest part of a backup that holds all tables.
@@ -209,9 +209,9 @@ impl RewindPlanner {
                 error.message.extend(warnings.iter().map(|warning| format!("; {warning}")));
                 error
             })?;
-            let next_column = moment.state.next_column(table.id).map_or(0, |column| column.0);
+            let next_column = moment.state.schema().next_column(table.id).map_or(0, |column| column.0);
             moment.check_table(table.id).map_err(hazardous)?;
-            let Some(of) = moment.state.keyspace(table.keyspace) else {
+            let Some(of) = moment.state.schema().keyspace(table.keyspace) else {
                 return Err(precondition(format!("there was no keyspace {keyspace} at that time")));
             };
 
@@ -414,7 +414,7 @@ fn with_adaptations(plan: &Bytes, adaptations: BTreeMap<TableId, Adaptation>) ->
 }
 
 fn find(state: &ClusterState, (keyspace, name): &(String, String), missing: &str) -> Result<Arc<Table>, v1::Error> {
-    let table = state.table_named(keyspace, name).cloned();
+    let table = state.schema().table_named(keyspace, name).cloned();
     table.ok_or_else(|| v1::Error::not_found(v1::InvalidDetail::new(missing).table(keyspace, name)))
 }
 

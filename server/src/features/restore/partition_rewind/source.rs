@@ -56,7 +56,7 @@ impl Source {
             v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
         };
 
-        let old = plan.state.table_named(&view.keyspace.name, &view.table.name);
+        let old = plan.state.schema().table_named(&view.keyspace.name, &view.table.name);
         let advice = removals.first().map_or("choose a later time", String::as_str);
         let old = old.ok_or_else(|| refused(&format!("the table did not exist then; {advice}")))?;
 

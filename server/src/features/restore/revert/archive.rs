@@ -96,7 +96,7 @@ impl Bucket<'_> {
         let wanted = Wanted::Table(view.keyspace.name.clone(), view.table.name.clone());
         let base = self.once_archived(async || summarizing.moment_of(&wanted, When::At(since), None).await)?;
 
-        match base.state.table_named(&view.keyspace.name, &view.table.name) {
+        match base.state.schema().table_named(&view.keyspace.name, &view.table.name) {
             None => Err(self.refusal(&format!("the table did not exist at {since}; choose a later window"))),
             Some(old) if old.id != view.table.id => Err(self.refusal(&format!(
                 "the table was truncated, dropped or rewound after {since}; choose a later --since, or use `trefoil undo` or \

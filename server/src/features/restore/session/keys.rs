@@ -26,7 +26,7 @@ pub(crate) fn sorted_keys(keys: Vec<v1::Key>, view: &TableView) -> Result<Vec<Pa
 
 /// The nodes that held any of the keys in `state`.
 pub(crate) fn replicas(state: &ClusterState, keyspace: KeyspaceId, keys: &[PartitionKey]) -> BTreeSet<NodeId> {
-    let Some(keyspace) = state.keyspace(keyspace) else { return BTreeSet::new() };
+    let Some(keyspace) = state.schema().keyspace(keyspace) else { return BTreeSet::new() };
     let vnodes: BTreeSet<Vnode> = keys.iter().map(|key| state.ring().vnode_bits().vnode(key.token())).collect();
     let coverage = Coverage::default();
     vnodes.into_iter().flat_map(|vnode| coverage.replicas(state, keyspace, vnode)).map(|(node, _)| node).collect()

@@ -96,7 +96,8 @@ impl Planner {
 
     /// Whether an earlier call has applied the plan `id` for `goal`.
     pub(super) fn is_applied(&self, goal: &v1::RingGoal, id: &str) -> bool {
-        let mut plans = self.state.plan().into_iter().chain(self.state.ended_plan().map(|ended| &ended.plan));
+        let mut plans =
+            self.state.topology().plan().into_iter().chain(self.state.topology().ended_plan().map(|ended| &ended.plan));
         if let Some(Change::RemoveRegion(v1::RemoveRegion { name, accept_loss: true, .. })) = &goal.change {
             return self.state.ring().region(name).is_none();
         }
@@ -137,7 +138,7 @@ impl Planner {
     }
 
     fn resize(&self, resize: &v1::ResizeRing) -> Result<Planned, Refusal> {
-        self.state.no_plan("plan")?;
+        self.state.topology().no_plan("plan")?;
 
         let ring = self.state.ring();
         let mut goal = Goal { retire: !resize.keep_as_spares, ..Goal::default() };
@@ -157,7 +158,7 @@ impl Planner {
             goal.remove_zones.insert(Zone { region: region.to_owned(), name: zone.to_owned() });
         }
         for (name, factors) in &resize.replication {
-            let Some(keyspace) = self.state.keyspace_named(name) else {
+            let Some(keyspace) = self.state.schema().keyspace_named(name) else {
                 return refuse(format!("keyspace {}", name.escape_debug()), "no such keyspace");
             };
             goal.replication.insert(keyspace.id, factors.regions.clone());
@@ -258,7 +259,7 @@ impl Planner {
     pub(super) fn id_of(&self, change: TopologyChange) -> Uuid {
         let mut hash = Context::new(&SHA256);
         hash.update(self.state.cluster().as_bytes());
-        hash.update(self.state.ended_plan().map_or(Uuid::nil(), |ended| ended.plan.id).as_bytes());
+        hash.update(self.state.topology().ended_plan().map_or(Uuid::nil(), |ended| ended.plan.id).as_bytes());
         hash.update(&Entry::Topology(change).encode());
         Uuid::from_slice(&hash.finish().as_ref()[..16]).unwrap_or_default()
     }

@@ -97,7 +97,7 @@ impl Planner {
 
 /// The keyspaces that have replicas in a region.
 fn keyspaces_in<'a>(state: &'a ClusterState, region: &'a str) -> impl Iterator<Item = &'a Keyspace> {
-    let all = state.keyspaces().map(|keyspace| &**keyspace);
+    let all = state.schema().keyspaces().map(|keyspace| &**keyspace);
     all.filter(move |keyspace| keyspace.replication.is_empty() || keyspace.replication.contains_key(region))
 }
 

@@ -71,7 +71,8 @@ impl RingAdmin {
         let expected = request.plan_id;
         let planner = self.planner(true).await?;
         if !expected.is_empty() && planner.is_applied(&goal, &expected) {
-            let running = planner.state.plan().filter(|plan| goal.skip_backup && plan.id.to_string() == expected);
+            let running =
+                planner.state.topology().plan().filter(|plan| goal.skip_backup && plan.id.to_string() == expected);
             return match running {
                 Some(plan) => self.change(TopologyChange::SkipBackup { plan: plan.id }).await,
                 None => Ok(self.ring_status().await),
@@ -102,7 +103,8 @@ impl RingAdmin {
     pub(crate) async fn abort_ring(&self, call: &Call, id: &str) -> Result<v1::RingStatus, Status> {
         let planner = self.planner(false).await?;
         let state = latest_state(&self.cluster).await.map_err(v1::Error::into_status)?;
-        let mut known = state.plan().into_iter().chain(state.ended_plan().map(|ended| &ended.plan));
+        let mut known =
+            state.topology().plan().into_iter().chain(state.topology().ended_plan().map(|ended| &ended.plan));
         let Some(plan) = known.find(|plan| plan.id.to_string() == id) else {
             return Err(Status::not_found("no plan with this ID is running; see `trefoil ring status`"));
         };

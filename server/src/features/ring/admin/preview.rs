@@ -91,7 +91,7 @@ pub(super) fn start_preview(planner: &Planner, plan: &Plan, proposal: &Proposal)
     let copies = proposal.copies.iter().filter_map(|(id, (before, after))| {
         Some(format!(
             "the number of replicas of keyspace {} changes from {before} to {after}",
-            state.keyspace(*id)?.name
+            state.schema().keyspace(*id)?.name
         ))
     });
 
@@ -150,10 +150,10 @@ pub(super) fn rebuild_preview(planner: &Planner, after: &ClusterState, dead: Nod
     let mut received: BTreeMap<NodeId, u64> = BTreeMap::from([(dead, 0)]);
     let mut vnodes = 0;
     let mut without_source = BTreeSet::new();
-    for (vnode, heir, _) in after.heirs().filter(|(_, _, heir)| heir.of == dead) {
+    for (vnode, heir, _) in after.topology().heirs().filter(|(_, _, heir)| heir.of == dead) {
         vnodes += 1;
         let bytes = received.entry(heir).or_default();
-        for keyspace in after.keyspaces().filter(|keyspace| after.ring().is_replica(keyspace, vnode, heir)) {
+        for keyspace in after.schema().keyspaces().filter(|keyspace| after.ring().is_replica(keyspace, vnode, heir)) {
             *bytes = bytes.saturating_add(sizes.get(&(keyspace.id, vnode)).copied().unwrap_or(0));
             let mut replicas = before.ring().replicas_of(keyspace, vnode).nodes.into_iter();
             if !replicas.any(|replica| planner.is_alive(replica.node)) {

@@ -97,17 +97,17 @@ fn blocked(NodeId(node): NodeId, report: &v1::NodeReport) -> Option<v1::RingWait
 pub(crate) fn changes(state: &ClusterState) -> v1::RingStatus {
     let ring = state.ring();
     let parked = state.sizing().parked();
-    let ended = state.ended_plan().map(|ended| v1::EndedPlan {
+    let ended = state.topology().ended_plan().map(|ended| v1::EndedPlan {
         id: ended.plan.id.to_string(),
         aborted: ended.outcome == PlanOutcome::Aborted,
         purpose: ended.plan.purpose.clone(),
     });
     v1::RingStatus {
         epoch: Some(epoch_to_proto(state.epoch())),
-        running: state.plan().map(|plan| running(state, plan)),
+        running: state.topology().plan().map(|plan| running(state, plan)),
         ended,
         lost: ring.nodes().filter(|node| node.state == NodeState::Down).map(|node| node.id.0).collect(),
-        vnodes_to_rebuild: state.heirs().count() as u32,
+        vnodes_to_rebuild: state.topology().heirs().count() as u32,
         waiting: None,
         spares: ring.spares().filter(|spare| !parked.contains(&spare.id)).map(|spare| spare.id.0).collect(),
         parked: parked.iter().map(|node| node.0).collect(),
@@ -134,7 +134,7 @@ fn running(state: &ClusterState, plan: &Plan) -> v1::RunningPlan {
 
 /// A warning about the effect on the running plan of a restore that begins in `state`.
 pub(crate) fn pause_warning(state: &ClusterState) -> Option<String> {
-    let plan = running(state, state.plan()?);
+    let plan = running(state, state.topology().plan()?);
     Some(format!(
         "the running plan of the ring pauses until every node has loaded the restore; vnodes whose move \
          starts over: {}",
@@ -155,7 +155,7 @@ fn stuck(state: &ClusterState, views: &[View]) -> Option<String> {
         return Some(format!("node {id} was declared lost but still owns vnodes; run `trefoil node replace {id}`"));
     }
 
-    state.plan()?;
+    state.topology().plan()?;
     let is_needed = |view: &&View| ring.data_nodes().any(|node| node.id == view.node);
     let mut needed = views.iter().filter(is_needed);
     let dead = needed.find(|view| view.state != State::Alive && view.for_us >= STUCK_AFTER_S * 1_000_000)?;

@@ -20,7 +20,7 @@ fn refuse_region<T>(name: &str, explanation: impl Into<String>) -> Result<T, Ref
 impl Planner {
     /// Gives vnodes to all spares of a new region.
     pub(super) fn add_region(&self, add: &v1::AddRegion) -> Result<Planned, Refusal> {
-        self.state.no_plan("plan")?;
+        self.state.topology().no_plan("plan")?;
         let ring = self.state.ring();
         let name = &add.name;
         let spares: Vec<&Node> = ring.spares().filter(|node| node.zone.region == *name).collect();
@@ -52,13 +52,13 @@ impl Planner {
 
     /// The replication of each keyspace, once a region with this many zones is added.
     fn replication_with(&self, add: &v1::AddRegion, zones: u32) -> Result<BTreeMap<KeyspaceId, Factors>, Refusal> {
-        if let Some(unknown) = add.keyspaces.keys().find(|name| self.state.keyspace_named(name).is_none()) {
+        if let Some(unknown) = add.keyspaces.keys().find(|name| self.state.schema().keyspace_named(name).is_none()) {
             return refuse(format!("keyspace {}", unknown.escape_debug()), "no such keyspace");
         }
 
         let ring = self.state.ring();
         let mut changed = BTreeMap::new();
-        for keyspace in self.state.keyspaces() {
+        for keyspace in self.state.schema().keyspaces() {
             let asked = if add.keyspaces.is_empty() { Some(0) } else { add.keyspaces.get(&keyspace.name).copied() };
             let mut factors = keyspace.replication.clone();
             match (factors.is_empty(), asked) {

@@ -17,8 +17,8 @@ impl ReusedColumns {
     /// Compares the metadata that a chunk of the lost region records with the `present` one.
     pub(super) fn observe(&mut self, head: &PieceHead, present: &ClusterState) -> trefoil_model::Result<()> {
         for recorded in &head.states {
-            for theirs in ClusterState::decode(recorded.state.clone())?.tables() {
-                let Some(own) = present.table(theirs.id) else { continue };
+            for theirs in ClusterState::decode(recorded.state.clone())?.schema().tables() {
+                let Some(own) = present.schema().table(theirs.id) else { continue };
                 // Only the columns of the primary key can be renamed.
                 let added =
                     theirs.columns.iter().filter(|it| matches!(it.kind, ColumnKind::Regular | ColumnKind::Static));

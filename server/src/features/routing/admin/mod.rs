@@ -182,6 +182,7 @@ pub(crate) fn topology(
     });
 
     let mut keyspaces: Vec<v1::KeyspaceReplication> = state
+        .schema()
         .keyspaces()
         .map(|keyspace| v1::KeyspaceReplication {
             name: keyspace.name.clone(),

@@ -22,7 +22,9 @@ impl TopologyAdmin {
         call.require_sight(Object::Table(&keyspace, &name))?;
 
         let state = self.cluster.state();
-        let Some((owner, table)) = state.keyspace_named(&keyspace).zip(state.table_named(&keyspace, &name)) else {
+        let Some((owner, table)) =
+            state.schema().keyspace_named(&keyspace).zip(state.schema().table_named(&keyspace, &name))
+        else {
             let missing = v1::InvalidDetail::new("there is no such table").table(&keyspace, &name);
             return Err(v1::Error::not_found(missing).into_status());
         };

@@ -53,8 +53,8 @@ impl CreatorRun {
 pub(super) fn base_table<'a>(statement: &Statement, state: &'a ClusterState) -> Option<&'a str> {
     let (keyspace, name) = statement.subject();
     match statement {
-        Statement::View(_) => state.view_named(keyspace, name).map(|(table, _)| table.name.as_str()),
-        Statement::DropIndex(_) => state.table_with_index(keyspace, name).map(|table| table.name.as_str()),
+        Statement::View(_) => state.schema().view_named(keyspace, name).map(|(table, _)| table.name.as_str()),
+        Statement::DropIndex(_) => state.schema().table_with_index(keyspace, name).map(|table| table.name.as_str()),
         _ => None,
     }
 }

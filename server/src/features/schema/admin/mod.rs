@@ -151,7 +151,7 @@ pub(crate) fn failure(error: ProposeError, (keyspace, table): (String, String), 
     let text = error.to_string();
     match error {
         ProposeError::Refused(Refusal { reason: Reason::OtherVersion, .. }) => {
-            let known = state.table_named(&keyspace, &table);
+            let known = state.schema().table_named(&keyspace, &table);
             let detail = v1::SchemaMismatchDetail {
                 table_id: known.map(|table| convert::table_id(table.id)).unwrap_or_default(),
                 version: known.map_or(0, |table| table.version),
@@ -200,25 +200,26 @@ pub(crate) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> R
         return Err(v1::Error::invalid(v1::InvalidDetail::new("a table name needs a keyspace")));
     }
     let not_found = |what: &str| v1::Error::not_found(v1::InvalidDetail::new(what).table(only, only_table));
-    if !only.is_empty() && state.keyspace_named(only).is_none() {
+    if !only.is_empty() && state.schema().keyspace_named(only).is_none() {
         return Err(not_found("there is no such keyspace"));
     }
-    if !only_table.is_empty() && state.table_named(only, only_table).is_none() {
+    if !only_table.is_empty() && state.schema().table_named(only, only_table).is_none() {
         return Err(not_found("there is no such table"));
     }
 
     let mut keyspaces: Vec<_> =
-        state.keyspaces().filter(|keyspace| only.is_empty() || keyspace.name == *only).collect();
+        state.schema().keyspaces().filter(|keyspace| only.is_empty() || keyspace.name == *only).collect();
     keyspaces.cold_sort_by(|one, other| one.name.cmp(&other.name));
     let tables = keyspaces.iter().flat_map(|keyspace| {
-        let tables = state.tables_in(keyspace).filter(|table| only_table.is_empty() || table.name == *only_table);
+        let tables =
+            state.schema().tables_in(keyspace).filter(|table| only_table.is_empty() || table.name == *only_table);
         tables.map(|table| convert::table(&keyspace.name, table))
     });
     let is_asked_for = |keyspace: &str| keyspaces.iter().any(|asked| asked.name == keyspace);
-    let types = state.types().filter(|definition| is_asked_for(&definition.keyspace));
+    let types = state.schema().types().filter(|definition| is_asked_for(&definition.keyspace));
     let types = types.map(|definition| user_type(definition));
     let options = keyspaces.iter().filter_map(|keyspace| {
-        let mut options = inert(state.keyspace_options(keyspace.id)?);
+        let mut options = inert(state.schema().keyspace_options(keyspace.id)?);
         if state.unmet_factors(keyspace).is_empty() {
             options.remove(ASKED_REPLICATION);
         }

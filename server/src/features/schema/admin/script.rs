@@ -102,7 +102,7 @@ impl SchemaAdmin {
         }
 
         let state = self.cluster.log.state();
-        if !is_dry_run && state.plan().is_some() && script.items.iter().any(sets_replication) {
+        if !is_dry_run && state.topology().plan().is_some() && script.items.iter().any(sets_replication) {
             response.notices.push(FOLLOW_PLAN.to_owned());
         }
 
@@ -264,9 +264,12 @@ fn authorize_script(call: &Call, script: &Script, run: &CreatorRun, state: &Clus
 
         let new = match statement {
             _ if call.creator().is_none() => None,
-            Statement::CreateKeyspace { .. } => state.keyspace_named(keyspace).is_none().then_some((keyspace, None)),
+            Statement::CreateKeyspace { .. } => {
+                state.schema().keyspace_named(keyspace).is_none().then_some((keyspace, None))
+            }
             Statement::Plain(DdlStatement::CreateTable(_)) => {
-                let is_free = state.table_named(keyspace, name).is_none() && state.view_named(keyspace, name).is_none();
+                let is_free = state.schema().table_named(keyspace, name).is_none()
+                    && state.schema().view_named(keyspace, name).is_none();
                 is_free.then_some((keyspace, Some(name)))
             }
             _ => None,

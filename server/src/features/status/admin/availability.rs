@@ -43,7 +43,7 @@ pub(crate) fn healing_obstacle(state: &ClusterState, own: NodeId, alive: &BTreeS
     let concerns = |id: NodeId| id == own || (is_spare && ring.node(id).is_some_and(|node| node.zone == *zone));
 
     let dead = ring.data_nodes().map(|node| node.id).filter(|id| !alive.contains(id) && concerns(*id));
-    let replaced = state.heirs().filter(|(_, heir, _)| concerns(*heir)).map(|(_, _, claim)| claim.of);
+    let replaced = state.topology().heirs().filter(|(_, heir, _)| concerns(*heir)).map(|(_, _, claim)| claim.of);
     let missing: BTreeSet<NodeId> = dead.chain(replaced).collect();
     (!missing.is_empty())
         .then(|| format!("healing: zone {zone} lacks the replicas of {}; see `trefoil ring status`", names(&missing)))
@@ -94,7 +94,7 @@ pub(super) fn missing_replicas(state: &ClusterState, own: NodeId, alive: &BTreeS
 
     // Keyspaces with equal replication have the same replicas.
     let mut groups: BTreeMap<_, Vec<&Keyspace>> = BTreeMap::new();
-    for keyspace in state.keyspaces() {
+    for keyspace in state.schema().keyspaces() {
         groups.entry((&keyspace.replication, ring.target_replication(keyspace))).or_default().push(keyspace);
     }
 

@@ -57,7 +57,7 @@ fn streams(shared: &Shared) -> Vec<v1::ChangeStreamReport> {
     for (id, stream) in state.change_streams() {
         let Some((keyspace, name)) = table_name(&state, id) else { continue };
         // No name resolves to a table that a rewind is loading.
-        if state.table_named(&keyspace, &name).is_none_or(|table| table.id != id) {
+        if state.schema().table_named(&keyspace, &name).is_none_or(|table| table.id != id) {
             continue;
         }
 

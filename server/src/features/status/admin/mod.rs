@@ -48,7 +48,7 @@ impl StatusAdmin {
     pub(crate) async fn status(&self, request: v1::StatusRequest) -> Result<v1::StatusResponse, Status> {
         let state = self.cluster.state();
         let asked_for = request;
-        if !asked_for.vnodes_of.is_empty() && state.keyspace_named(&asked_for.vnodes_of).is_none() {
+        if !asked_for.vnodes_of.is_empty() && state.schema().keyspace_named(&asked_for.vnodes_of).is_none() {
             let invalid = v1::InvalidDetail::new(format!("there is no keyspace {}", asked_for.vnodes_of));
             return Err(v1::Error::not_found(invalid).into_status());
         }

@@ -22,7 +22,7 @@ impl NodeReports {
             state.suspensions().suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
         report.catching_up = self.cluster.shared.replication.catching_up();
 
-        let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
+        let whole = state.schema().keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
         // This visits every keyspace vnode, which takes too long for a request thread.
         let replication = self.cluster.shared.replication.clone();
         let summaries = on_own_thread(&SUMMARIES, move || replication.summaries(whole)).await;
@@ -30,7 +30,7 @@ impl NodeReports {
         let summaries = summaries.unwrap_or_else(|| self.cluster.shared.replication.summaries(whole));
 
         for (keyspace, summary) in summaries {
-            if let Some(keyspace) = state.keyspace(keyspace) {
+            if let Some(keyspace) = state.schema().keyspace(keyspace) {
                 let loss_audited = summary.vnodes_from_less > 0 && self.accepted_losses.is_audited(&state, keyspace);
                 report.replication.push(keyspace_replicas(keyspace.name.clone(), &summary, loss_audited));
             }
@@ -39,9 +39,9 @@ impl NodeReports {
 }
 
 fn suspended_table(state: &ClusterState, suspended: SuspendedTable<'_>) -> Option<v1::SuspendedTable> {
-    let table = state.table(suspended.table)?;
+    let table = state.schema().table(suspended.table)?;
     Some(v1::SuspendedTable {
-        keyspace: state.keyspace(table.keyspace)?.name.clone(),
+        keyspace: state.schema().keyspace(table.keyspace)?.name.clone(),
         table: table.name.clone(),
         until_us: suspended.until.0,
         vnodes_merged: suspended.merged.len() as u32,

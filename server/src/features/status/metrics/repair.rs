@@ -29,7 +29,7 @@ pub(super) fn collect_metrics(shared: &Shared) {
     gauge!(OPEN_JOBS).set(state.repairs().open_jobs().count() as f64);
     gauge!(OVERDUE).set(tables.iter().filter(|table| table.overdue).count() as f64);
 
-    let oldest_us = state.tables().filter_map(|table| changes_age_us(&state, table.id, now)).max();
+    let oldest_us = state.schema().tables().filter_map(|table| changes_age_us(&state, table.id, now)).max();
     gauge!(CHANGES_AGE).set((oldest_us.unwrap_or(0) / 1_000_000) as f64);
     gauge!(INCREMENTAL_DUE).set(f64::from(is_incremental_due(&state)));
 

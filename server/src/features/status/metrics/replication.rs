@@ -68,7 +68,8 @@ pub(super) fn collect_metrics(replication: &Replication, state: &ClusterState) {
         gauge!(REGION_LAG_SECONDS, "region" => region).set(lag_us as f64 / 1e6);
     }
 
-    let named = summaries.iter().filter_map(|(id, summary)| Some((state.keyspace(*id)?.name.as_str(), summary)));
+    let named =
+        summaries.iter().filter_map(|(id, summary)| Some((state.schema().keyspace(*id)?.name.as_str(), summary)));
     collect_keyspaces(named);
 }
 

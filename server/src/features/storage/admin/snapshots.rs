@@ -99,7 +99,7 @@ impl StorageAdmin {
         let state = self.cluster.state();
         let own = self.cluster.shared.identity.node;
         let mut pending =
-            state.tables().filter(|table| !table.is_staged() && !state.loads().may_back_up(own, table.id));
+            state.schema().tables().filter(|table| !table.is_staged() && !state.loads().may_back_up(own, table.id));
         let missing = pending.find(|table| match scope {
             SnapshotScope::All => true,
             SnapshotScope::Keyspace(id) => table.keyspace == id,
@@ -107,7 +107,7 @@ impl StorageAdmin {
         });
 
         let Some(table) = missing else { return Ok(()) };
-        let keyspace = state.keyspace(table.keyspace).map_or("", |keyspace| keyspace.name.as_str());
+        let keyspace = state.schema().keyspace(table.keyspace).map_or("", |keyspace| keyspace.name.as_str());
         let text = format!(
             "this node has not loaded restored table {keyspace}.{} yet; see `trefoil restore status`",
             table.name

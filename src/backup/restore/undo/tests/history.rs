@@ -83,7 +83,7 @@ fn the_creating_load_of_an_undo_does_not_stand_for_all_of_it() {
 
 /// A restore that creates `ks.u`.
 fn other_table(before: &ClusterState) -> RestoreBegun {
-    let table = Table { id: CREATED, name: "u".into(), ..Table::clone(before.table(OLD).unwrap()) };
+    let table = Table { id: CREATED, name: "u".into(), ..Table::clone(before.schema().table(OLD).unwrap()) };
     let tables = vec![RestoredTable { keyspace: "ks".into(), table, next_column: 2 }];
     let restore = Uuid::from_u128(0xdc);
     RestoreBegun { restore, plan: Default::default(), keyspaces: Vec::new(), types: Vec::new(), tables }

@@ -239,7 +239,7 @@ impl<H: Host> Searches<'_, '_, H> {
 
             let view = &search.request.table;
             let is_newer =
-                self.node.state.epoch() > view.state.epoch() && self.node.state.table(view.table.id).is_some();
+                self.node.state.epoch() > view.state.epoch() && self.node.state.schema().table(view.table.id).is_some();
             if !is_complete || (search.has_failed && is_newer) {
                 self.form_streams(&mut search);
             }

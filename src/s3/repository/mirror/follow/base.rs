@@ -91,7 +91,8 @@ impl Base {
 
     fn observe(&mut self, state: ClusterState) {
         let is_newer = state.epoch() > self.state.epoch();
-        let has_drop = is_newer && self.state.keyspaces().any(|keyspace| state.keyspace(keyspace.id).is_none());
+        let has_drop =
+            is_newer && self.state.schema().keyspaces().any(|keyspace| state.schema().keyspace(keyspace.id).is_none());
         let known_loads = self.loads.len();
         self.loads.extend(loads_in(&state));
 
@@ -110,7 +111,7 @@ impl Base {
     pub(super) fn keyspaces(&self) -> Vec<KeyspaceReach> {
         let closed = self.closed();
         let coverage: Coverage = self.logs.iter().map(|log| log.holding.clone()).collect();
-        let keyspaces = self.state.keyspaces();
+        let keyspaces = self.state.schema().keyspaces();
         keyspaces.map(|keyspace| KeyspaceReach::covered(&self.state, keyspace, &closed, &coverage)).collect()
     }
 

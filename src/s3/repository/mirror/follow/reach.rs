@@ -134,7 +134,8 @@ async fn prove(target: &Repository, at: Stamp) -> Result<Proof> {
 
     let wanted = moment.findings.wanted.iter().filter(|keyspace| keyspace.required(&target.required).next().is_some());
     let keyspaces: BTreeSet<_> = wanted.map(|keyspace| keyspace.id).collect();
-    let tables = moment.state.tables().filter(|table| keyspaces.contains(&table.keyspace) && !table.is_staged());
+    let tables =
+        moment.state.schema().tables().filter(|table| keyspaces.contains(&table.keyspace) && !table.is_staged());
     let tables: BTreeSet<TableId> = tables.map(|table| table.id).collect();
 
     for table in &tables {

@@ -11,8 +11,8 @@ use super::{Job, Step};
 /// The failure of a backup of `scope`, if that does not exist in `state`. A truncated table has a new ID.
 pub(super) fn failure(scope: Scope, state: &ClusterState) -> Option<Step> {
     let reason = match scope {
-        Scope::Keyspace(id) if state.keyspace(id).is_none() => "its keyspace was dropped",
-        Scope::Table(id) if state.table(id).is_none() => "its table was dropped, truncated or replaced",
+        Scope::Keyspace(id) if state.schema().keyspace(id).is_none() => "its keyspace was dropped",
+        Scope::Table(id) if state.schema().table(id).is_none() => "its table was dropped, truncated or replaced",
         Scope::All | Scope::Keyspace(_) | Scope::Table(_) => return None,
     };
     Some(Step::Fails(format!("{reason} while it ran; see `trefoil backup list` for earlier backups")))

@@ -55,7 +55,7 @@ impl DiagnosisAdmin {
         let nodes = self.questions.ask_all(nodes, &question, ANSWER_TIMEOUT, take).await;
 
         let describe = |table: &Arc<Table>| {
-            let keyspace = &state.keyspace(table.keyspace)?.name;
+            let keyspace = &state.schema().keyspace(table.keyspace)?.name;
             let shows_keys = call.may(Right::Read, Object::Table(keyspace, &table.name));
             Some(totals.remove(&table.id)?.finish(keyspace, table, state.ring().vnode_bits().count(), shows_keys))
         };
@@ -88,10 +88,11 @@ fn selected(state: &ClusterState, request: &v1::TableStatisticsRequest) -> Resul
 
     if !table.is_empty() {
         let named = v1::TableRef { keyspace: keyspace.clone(), name: table.clone(), ..v1::TableRef::default() };
-        return Ok(state.table(table_named(state, &named)?).into_iter().cloned().collect());
+        return Ok(state.schema().table(table_named(state, &named)?).into_iter().cloned().collect());
     }
 
     let keyspace = if keyspace.is_empty() { None } else { Some(keyspace_named(state, keyspace)?) };
-    let tables = state.tables().filter(|table| !table.is_staged() && keyspace.is_none_or(|id| table.keyspace.0 == id));
+    let tables =
+        state.schema().tables().filter(|table| !table.is_staged() && keyspace.is_none_or(|id| table.keyspace.0 == id));
     Ok(tables.cloned().collect())
 }

@@ -88,7 +88,7 @@ fn take_censuses(shared: &Shared, tables: &[Arc<Table>]) -> Vec<(TableId, TableC
     let mut censuses = Vec::new();
 
     for table in tables {
-        let (ring, Some(keyspace)) = (state.ring(), state.keyspace(table.keyspace)) else { continue };
+        let (ring, Some(keyspace)) = (state.ring(), state.schema().keyspace(table.keyspace)) else { continue };
         let is_replica = replicated.entry(table.keyspace).or_insert_with(|| {
             ring.vnodes().map(|vnode| ring.is_replica(keyspace, vnode, shared.identity.node)).collect()
         });

@@ -111,7 +111,7 @@ impl Load {
         }
 
         let mut refill = self.store.stream_receiver().begin_refill(self.keyspace, &self.vnodes, &self.withdrawn);
-        for table in self.state.stored_tables().filter(|table| table.keyspace == self.keyspace) {
+        for table in self.state.schema().stored_tables().filter(|table| table.keyspace == self.keyspace) {
             self.copy_files(&mut refill, table.id)?;
         }
         self.copy.sources.values().try_for_each(|source| self.replay(&mut refill, source))?;
@@ -173,7 +173,7 @@ impl Load {
         }
 
         // Its mutation ID is adopted, so it must not be skipped.
-        self.state.table(table).ok_or(Error::UnknownTable { table })?;
+        self.state.schema().table(table).ok_or(Error::UnknownTable { table })?;
         let (memtable, stamps) = buffer.tables.entry(table).or_insert_with(|| (Arc::default(), (stamp, stamp)));
         *stamps = (stamps.0.min(stamp), stamps.1.max(stamp));
 

@@ -64,7 +64,7 @@ pub(super) async fn seed(
     let state = cluster.state();
     let own = cluster.node();
     let region = state.ring().node(own).map(|node| &node.zone.region);
-    let is_seeded = state.plan().zip(region).is_some_and(|(plan, region)| plan.seeded.contains(region));
+    let is_seeded = state.topology().plan().zip(region).is_some_and(|(plan, region)| plan.seeded.contains(region));
     let (seeded, mut streamed): (BTreeSet<Vnode>, BTreeSet<Vnode>) =
         vnodes.into_iter().partition(|vnode| is_seeded && state.is_learner(own, (keyspace, *vnode)));
     if seeded.is_empty() {
@@ -114,7 +114,7 @@ async fn newest_backup(archive: &Archive) -> trefoil_s3::Result<Option<Manifest>
 impl Seeding<'_> {
     /// The old replicas that have a part, in this zone's order of preference.
     fn sources(&self, state: &ClusterState, vnode: Vnode) -> Vec<NodeId> {
-        let Some(keyspace) = state.keyspace(self.keyspace) else { return Vec::new() };
+        let Some(keyspace) = state.schema().keyspace(self.keyspace) else { return Vec::new() };
         let holders = state.ring().holders_of(keyspace, vnode);
         let mut sources: Vec<NodeId> = holders.among(holders.old).map(|replica| replica.node).collect();
         sources.retain(|node| self.manifest.parts.iter().any(|part| part.node == *node));
@@ -179,7 +179,7 @@ impl Seeding<'_> {
 
         // Loaded rows have no mutation IDs, so nothing would fetch those that the copy lacks.
         let unloaded = &copy.point().findings.loading;
-        if unloaded.iter().any(|id| state.table(*id).is_some_and(|table| table.keyspace == keyspace)) {
+        if unloaded.iter().any(|id| state.schema().table(*id).is_some_and(|table| table.keyspace == keyspace)) {
             return Err(Failure::Unusable(Defect::LacksLoad));
         }
         // This node must reject every write that the old replicas may have declared void before Learn.

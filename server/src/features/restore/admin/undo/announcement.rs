@@ -78,7 +78,7 @@ impl<'a> Announcement<'a> {
         let state = self.cluster.state();
         let mut fence = RemovalFence::default();
         // The tables of an undo share one keyspace.
-        if let Some(table) = self.notices.keys().find_map(|id| state.table(*id)) {
+        if let Some(table) = self.notices.keys().find_map(|id| state.schema().table(*id)) {
             fence.cover(&state, table.keyspace);
         }
 

@@ -155,7 +155,7 @@ impl Undoing<'_> {
         // Planning can take minutes, in which the schema may have changed.
         let state = admin.cluster.state();
         let now = Stamp(clock::stamp_us());
-        restore.warnings.extend(state.check_restored_types(&begun.types).map_err(refused)?);
+        restore.warnings.extend(state.schema().check_restored_types(&begun.types).map_err(refused)?);
         let until = Stamp(now.0.saturating_add(self.purge_after_us()));
         let mut plan = UndoPlan::new(begun, keyspace_options, &source, &state, until).map_err(|reason| {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
@@ -183,12 +183,12 @@ impl Undoing<'_> {
 
         let merges = &plan.begun.merges;
         let is_skipped = |it: &v1::PlannedTable| {
-            state.table_named(&it.keyspace, &it.name).is_some_and(|live| !merges.contains_key(&live.id))
+            state.schema().table_named(&it.keyspace, &it.name).is_some_and(|live| !merges.contains_key(&live.id))
         };
         let (skipped, loaded): (Vec<_>, Vec<_>) = std::mem::take(&mut restore.tables).into_iter().partition(is_skipped);
         restore.tables = loaded;
         restore.warnings.append(&mut plan.warnings);
-        let merged = merges.keys().filter_map(|id| state.table(*id));
+        let merged = merges.keys().filter_map(|id| state.schema().table(*id));
 
         let told = v1::UndoPlan {
             event: removal.event.clone(),

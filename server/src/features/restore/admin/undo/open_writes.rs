@@ -90,7 +90,7 @@ pub(crate) async fn own(cluster: &Cluster, call: v1::OpenWritesCall) -> Result<v
         let mut writes = Vec::new();
         let mut key_bytes = 0;
 
-        for keyspace in state.keyspaces() {
+        for keyspace in state.schema().keyspaces() {
             for vnode in state.ring().vnodes() {
                 let slice = (keyspace.id, vnode);
                 if state.ring().replicas_of(keyspace, vnode).nodes.iter().all(|it| it.node != shared.identity.node) {

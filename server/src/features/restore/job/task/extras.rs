@@ -39,7 +39,7 @@ impl Extras<'_> {
         let mut tables = Vec::new();
         let mut owned = Owned { bits: self.job.owned.bits, vnodes: Vec::new() };
         for (ids, vnodes) in self.job.order.tables.iter().zip(&self.job.owned.vnodes) {
-            if self.salvage().is_none() || self.moment.state.table(ids.0).is_some() {
+            if self.salvage().is_none() || self.moment.state.schema().table(ids.0).is_some() {
                 tables.push(*ids);
                 owned.vnodes.push(vnodes.clone());
             }

@@ -99,6 +99,6 @@ impl Bucket<'_> {
         let summarizing = repository.summarizing();
         let wanted = Wanted::Table(view.keyspace.name.clone(), view.table.name.clone());
         let moment = self.once_archived(async || summarizing.moment_of(&wanted, When::At(time), None).await)?;
-        Ok(moment.state.table_named(&view.keyspace.name, &view.table.name).is_some())
+        Ok(moment.state.schema().table_named(&view.keyspace.name, &view.table.name).is_some())
     }
 }

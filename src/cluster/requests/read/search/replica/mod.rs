@@ -265,7 +265,7 @@ impl<H: Host> Context<'_, H> {
 
     /// Starts an admitted command on this node's replica. `None` means that a reply with `id` follows.
     pub(super) fn start_search(&mut self, id: u64, command: SearchCommand, deadline: Instant) -> Option<Reply> {
-        let Some(table) = self.state.table(command.table) else { return Some(Reply::Stale(0)) };
+        let Some(table) = self.state.schema().table(command.table) else { return Some(Reply::Stale(0)) };
 
         let (bits, SearchCommand { scope, slices, .. }) = (self.state.ring().vnode_bits(), &command);
         let is_covered = |key: &PartitionKey| scope.covers(bits, key);

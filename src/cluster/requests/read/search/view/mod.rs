@@ -226,7 +226,7 @@ impl<H: Host> Searches<'_, '_, H> {
 
     /// Schedules a new nomination after a pause, or returns the failure that ends the read.
     fn retry_view(&mut self, read: &mut ViewRead<H::Callers>, failure: Failure) -> Result<(), Failure> {
-        if self.node.state.view_named(&read.request.table.keyspace.name, &read.source.name).is_none() {
+        if self.node.state.schema().view_named(&read.request.table.keyspace.name, &read.source.name).is_none() {
             return Err(Failure::table_dropped());
         }
 

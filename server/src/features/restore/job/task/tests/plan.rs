@@ -39,9 +39,9 @@ async fn begun(source: &Source, what: What, here: &ClusterState) -> ClusterState
 
 /// The names of all keyspaces, tables and types.
 fn names(state: &ClusterState) -> BTreeSet<String> {
-    let keyspaces = state.keyspaces().map(|keyspace| format!("keyspace {}", keyspace.name));
-    let tables = state.tables().map(|table| format!("table {}", table.name));
-    let types = state.types().map(|known| format!("type {}.{}", known.keyspace, known.name));
+    let keyspaces = state.schema().keyspaces().map(|keyspace| format!("keyspace {}", keyspace.name));
+    let tables = state.schema().tables().map(|table| format!("table {}", table.name));
+    let types = state.schema().types().map(|known| format!("type {}.{}", known.keyspace, known.name));
     keyspaces.chain(tables).chain(types).collect()
 }
 
@@ -64,8 +64,8 @@ async fn a_keyspace_comes_back_into_one_of_its_name_which_keeps_its_types() {
     let create = Entry::CreateType(CreateType { definition: definition.clone(), if_not_exists: false });
     let here = changed(&THREE.born(Uuid::from_u128(0xdd)), &create);
     let restored = begun(&source, What::Keyspace("ks".into()), &here).await;
-    assert!(restored.table_named("ks", "t").is_some());
-    assert_eq!(restored.types().map(|known| UserType::clone(known)).collect::<Vec<_>>(), [definition]);
+    assert!(restored.schema().table_named("ks", "t").is_some());
+    assert_eq!(restored.schema().types().map(|known| UserType::clone(known)).collect::<Vec<_>>(), [definition]);
 }
 
 /// Such a backup may hold formats that the nodes of the last release cannot read.

@@ -153,7 +153,7 @@ impl Source {
         let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::DEFAULT };
         let specs = crate::node::table_specs(&self.state);
         let store = Store::open(Arc::new(MemoryVfs::new()), options(), identity, &specs).unwrap();
-        let keyspace = self.state.table(TABLE).unwrap().keyspace;
+        let keyspace = self.state.schema().table(TABLE).unwrap().keyspace;
         for (number, (stamp, mutation)) in self.written.iter().enumerate().filter(|(_, (stamp, _))| *stamp <= at) {
             let name = MutationName { origin: NodeId(1), incarnation: 1, sequence: number as u64 + 1 };
             apply_to(&store, &CheckedRecord::encode(RecordKind::Named(name), keyspace, *stamp, mutation));
@@ -180,8 +180,8 @@ impl Source {
     fn write(&mut self, random: &mut StdRng) {
         let stamp = Stamp(self.written.last().map_or(1_000, |(stamp, _)| stamp.0) + random.random_range(1..50));
         let mutation = any_mutation(random, stamp);
-        let table = self.state.table(TABLE).unwrap();
-        let keyspace = self.state.keyspace(table.keyspace).unwrap();
+        let table = self.state.schema().table(TABLE).unwrap();
+        let keyspace = self.state.schema().keyspace(table.keyspace).unwrap();
         let replicas = self.state.ring().replicas(keyspace, mutation.key.token()).nodes;
         let origin = replicas[random.random_range(0..replicas.len())].node;
         let name = MutationName { origin, incarnation: 1, sequence: self.written.len() as u64 + 1 };

@@ -78,9 +78,9 @@ impl Target {
         logs: &BTreeMap<NodeId, u64>,
         metadata_chunk: Option<v1::RestoreLog>,
     ) -> Target {
-        let mut table = trefoil_model::Table::clone(source.state.table(TABLE).unwrap());
+        let mut table = trefoil_model::Table::clone(source.state.schema().table(TABLE).unwrap());
         table.id = RESTORED;
-        let next_column = source.state.next_column(TABLE).unwrap().0;
+        let next_column = source.state.schema().next_column(TABLE).unwrap().0;
         let logs = logs.iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece: *last_piece });
         let record = v1::RestoreRecord { logs: logs.collect(), metadata_chunk, ..v1::RestoreRecord::default() };
         let begun = RestoreBegun {
