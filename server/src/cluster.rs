@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use tonic::Status;
-use trefoil_meta::metadata::{ClusterState, Level};
+use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{KeyspaceId, NodeId};
 use trefoil_proto::v1::{CallKind, NodeQuestion};
 
@@ -42,16 +42,13 @@ impl Cluster {
         self.shared.identity.node
     }
 
-    /// Sends a question to another node. Fails if the cluster is below level 3 or the node is not considered alive.
+    /// Sends a question to another node. Fails if the node is not considered alive.
     pub(crate) async fn ask<A: Message + Default>(
         &self,
         node: NodeId,
         question: &NodeQuestion,
         time: Duration,
     ) -> Result<A, Status> {
-        let allowed = self.state().require_level(Level::THREE, "asking other nodes");
-        allowed.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-
         let is_alive = self.shared.peers.alive().contains(&node);
         if !is_alive {
             return Err(Status::unavailable("it is down or unreachable"));

@@ -171,7 +171,7 @@ impl JoinAdmin {
             let text = "the key in this data directory is revoked; empty the directory to join as a new node";
             return Err(Status::permission_denied(text));
         }
-        self.check_can_admit(&state, Level(request.level_max))?;
+        self.check_can_admit(&state, Level::announced(request.level_max))?;
 
         let regions: BTreeSet<&String> = state.ring().data_nodes().map(|node| &node.zone.region).collect();
         let regions = regions.into_iter().cloned().collect();
