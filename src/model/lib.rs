@@ -9,7 +9,7 @@
 //! ```
 //!
 //! [`reconcile`] merges two versions of any item. It is a pure function of the stored fields: commutative, associative,
-//! idempotent, and independent of when a replica compacted or read its clock. [`merge`] applies it to any number of
+//! idempotent, and independent of when a replica compacted or read its clock. [`Merge`] applies it to any number of
 //! sorted streams. All values are in CQL's serialized form; [`Value`] is their typed representation.
 
 // The tests of other crates include `arbitrary` and `naive` too.
@@ -26,11 +26,11 @@ pub mod codec;
 pub mod cold;
 pub mod collection;
 pub mod column_match;
-pub mod compaction;
+pub(crate) mod compaction;
 pub(crate) mod complex;
 pub(crate) mod cost;
 pub(crate) mod counter;
-pub mod ddl;
+pub(crate) mod ddl;
 pub mod decimal;
 mod duration;
 mod error;
@@ -39,11 +39,11 @@ pub(crate) mod index;
 pub mod inert;
 mod invalid;
 pub mod invariant;
-pub mod key;
+pub(crate) mod key;
 pub mod level;
 pub mod list;
 pub(crate) mod lone;
-pub mod merge;
+pub(crate) mod merge;
 pub(crate) mod mutation;
 #[cfg(test)]
 pub(crate) mod naive;
@@ -52,23 +52,23 @@ pub mod ordered;
 pub mod pacing;
 pub mod purge;
 pub(crate) mod query;
-pub mod ranges;
+pub(crate) mod ranges;
 pub mod reconcile;
 pub(crate) mod row;
-pub mod schema;
+pub(crate) mod schema;
 pub mod shell;
 pub mod storage_options;
 pub mod text;
 pub mod tie;
-pub mod time;
+pub(crate) mod time;
 pub(crate) mod token;
-pub mod types;
+pub(crate) mod types;
 pub mod usertype;
 pub mod value;
 pub(crate) mod view;
 
 pub use cell::{Cell, CellKind, Deletion, Liveness, LivenessKind};
-pub use compaction::{CompactionOptions, Scaling};
+pub use compaction::{CompactionOptions, SCALING_LEVELS_MAX, Scaling};
 pub use complex::Complex;
 pub use cost::ReadCost;
 pub use counter::{Counter, Shard};
@@ -78,13 +78,12 @@ pub use ddl::{
 };
 pub use error::{Class, Corrupt, Error, Result};
 pub use fragment::{Direction, Fragment, PartitionHeader};
-pub use index::{CLASS_OPTION, SASI_CLASS};
-pub use index::{CreateIndex, DropIndex, Index, IndexKind, IndexTarget};
+pub use index::{CLASS_OPTION, CreateIndex, DropIndex, Index, IndexKind, IndexTarget, SASI_CLASS};
 pub use inert::{InertOptions, InertValue};
 pub use invalid::Invalid;
-pub use key::{Bound, ClusteringKey, Edge, PartitionKey, Slice};
+pub use key::{Bound, ClusteringKey, Edge, KEY_MAX_BYTES, PartitionKey, Slice};
 pub use lone::{Glance, Lone};
-pub use merge::{Merge, Reconcile, Step, Stream};
+pub use merge::{Merge, Reconcile, Reserve, Step, Stream, TakeRow};
 pub use mutation::{Mutation, MutationBuilder, RangeDeletion};
 pub use name::{Identity, MutationName, NodeId};
 pub use purge::PurgeBy;
@@ -95,10 +94,9 @@ pub use schema::{
     Column, ColumnId, ColumnKind, Durability, InternalTable, Keyspace, KeyspaceId, LiveColumns, Order, Table, TableId,
     TableOptions, Timestamps,
 };
-pub use time::{COMMIT_WINDOW_US, DOUBT_US_MAX};
-pub use time::{Instant, Stamp, Timestamp};
+pub use time::{CLOCKS_APART_US, COMMIT_WINDOW_US, DOUBT_US_MAX, EXPIRY_MAX_S, Instant, Stamp, TTL_MAX_S, Timestamp};
 pub use token::{Token, TokenRange, Vnode, VnodeBits, fingerprint};
-pub use types::Type;
+pub use types::{TYPE_DEPTH_MAX, TYPE_PARTS_MAX, Type, UnknownType, VECTOR_DIMENSION_MAX};
 pub use usertype::{Field, UserType, UserTypes};
 pub use value::Value;
 pub use view::{View, ViewAction, ViewChange, ViewCondition};

@@ -3,7 +3,7 @@
 //! ```text
 //!  write   record ──► commitlog ──position──► memtable ──flush──► sstable
 //!                      (fsync)                              (listed in the manifest)
-//!  read    fragments ◄── store: one view = memtables + sstables, merged by trefoil_model::merge
+//!  read    fragments ◄── store: one view = memtables + sstables, merged by trefoil_model::Merge
 //! ```
 //!
 //! This crate never awaits, sleeps, spawns a thread or reads a clock. Files are reached through [`vfs`], and callers

@@ -1,8 +1,7 @@
 //! The record of a revert's write.
 
-use trefoil_model::codec::CheckedRecord;
 use trefoil_model::codec::mutation::encode_mutation;
-use trefoil_model::codec::tag::{Reversal, RevertedColumns};
+use trefoil_model::codec::{CheckedRecord, Reversal, RevertedColumns};
 use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use uuid::Uuid;
 

@@ -8,7 +8,7 @@ mod report;
 use clap::{Args, ValueEnum};
 use futures_util::TryStreamExt;
 use trefoil_driver::Client;
-use trefoil_model::codec::tag::RevertedColumns;
+use trefoil_model::codec::RevertedColumns;
 use trefoil_model::{ColumnKind, Stamp, Table};
 use trefoil_proto::convert::schema::table_id;
 use trefoil_proto::v1::{RevertRequest, RevertStep, TableColumns, TableRef};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::reconcile::merge_rows;
-use trefoil_model::usertype::{Field, UserType};
 use trefoil_model::value::assembled;
-use trefoil_model::{CellKind, Column, ColumnId, ColumnKind, Mutation, Row, Stamp, Table, Timestamp, Type};
+use trefoil_model::{
+    CellKind, Column, ColumnId, ColumnKind, Field, Mutation, Row, Stamp, Table, Timestamp, Type, UserType,
+};
 use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1;
 use trefoil_proto::v1::cell_write::{Element, Op};

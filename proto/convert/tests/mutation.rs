@@ -1,7 +1,6 @@
 //! Writes: what each change becomes, and a table of what is refused.
 
-use trefoil_model::time::TTL_MAX_S;
-use trefoil_model::{CellKind, ColumnId, Deletion, LivenessKind, Mutation, Stamp, Table, Timestamp};
+use trefoil_model::{CellKind, ColumnId, Deletion, LivenessKind, Mutation, Stamp, TTL_MAX_S, Table, Timestamp};
 use trefoil_proto::VALUE_BYTES_MAX;
 use trefoil_proto::convert::{Result, value};
 use trefoil_proto::v1::change::Op;

@@ -3,14 +3,11 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use proptest::prelude::*;
-use trefoil_model::ddl::{
-    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
-    DropTable, DropType, OptionChanges, TruncateTable,
-};
-use trefoil_model::usertype::UserTypes;
 use trefoil_model::{
-    Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, PurgeBy, Scaling, Table,
-    TableId, TableOptions, Timestamps, Type, UserType,
+    AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
+    CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, KeyspaceId,
+    OptionChanges, Order, PurgeBy, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type, UserType,
+    UserTypes,
 };
 use trefoil_proto::convert::schema;
 use trefoil_proto::v1;

@@ -4,17 +4,12 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use trefoil_model::ddl::{
-    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
-    DropTable, DropType, OptionChanges, TruncateTable,
-};
 use trefoil_model::inert::check_table_option;
-use trefoil_model::types::UnknownType;
-use trefoil_model::usertype::UserTypes;
 use trefoil_model::{
-    Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability,
-    InertValue, Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId,
-    TableOptions as ModelOptions, Timestamps,
+    AlterTable, AlterType, Column as ModelColumn, ColumnDefinition, ColumnId, ColumnKind as ModelKind,
+    CompactionOptions, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType,
+    Durability as ModelDurability, InertValue, Keyspace as ModelKeyspace, KeyspaceId, OptionChanges, Order, PurgeBy,
+    Table as ModelTable, TableId, TableOptions as ModelOptions, Timestamps, TruncateTable, UnknownType, UserTypes,
 };
 use uuid::Uuid;
 

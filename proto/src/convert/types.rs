@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::types::TYPE_DEPTH_MAX;
-use trefoil_model::usertype::{self, UserTypes};
-use trefoil_model::{Field as ModelField, Type as ModelType, UserType as ModelUserType};
+use trefoil_model::{
+    Field as ModelField, TYPE_DEPTH_MAX, Type as ModelType, UserType as ModelUserType, UserTypes, usertype,
+};
 
 use super::Result;
 use crate::v1::r#type::{Kind, Map, Tuple, Vector};

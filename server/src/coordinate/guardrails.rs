@@ -14,8 +14,9 @@ use bytes::Bytes;
 use trefoil_cluster::coordinator::ReadGuards;
 use trefoil_cluster::requests::{ReadRequest, ResultPage, TableView};
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::ddl::DdlStatement;
-use trefoil_model::{AlterTable, Cell, CellKind, Column, Invalid, Mutation, PartitionKey, Row, Table, Type, Value};
+use trefoil_model::{
+    AlterTable, Cell, CellKind, Column, DdlStatement, Invalid, Mutation, PartitionKey, Row, Table, Type, Value,
+};
 use trefoil_proto::v1;
 
 use crate::metrics;

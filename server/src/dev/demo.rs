@@ -164,7 +164,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::future::ready;
 
-    use trefoil_model::ddl::DdlStatement;
+    use trefoil_model::DdlStatement;
 
     use super::*;
 

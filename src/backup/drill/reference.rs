@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil_model::codec::{EncodedRow, RecordKind};
-use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_model::{Direction, Error, Fragment, Result, ScanRange, Slice, Stamp, Stream, TableId};
+use trefoil_model::{CLOCKS_APART_US, Direction, Error, Fragment, Result, ScanRange, Slice, Stamp, Stream, TableId};
 use trefoil_storage::commitlog::{Logged, Position, Since};
 use trefoil_storage::memtable::Memtable;
 use trefoil_storage::received;

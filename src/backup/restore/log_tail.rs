@@ -18,8 +18,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use trefoil_meta::events::removal::Removed;
 use trefoil_meta::metadata::{ClusterState, Level};
-use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_model::{Error, KeyspaceId, Result, Stamp, TableId};
+use trefoil_model::{CLOCKS_APART_US, Error, KeyspaceId, Result, Stamp, TableId};
 use trefoil_storage::commitlog::Logged;
 use trefoil_storage::received::ReceivedSets;
 

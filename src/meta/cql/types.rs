@@ -9,8 +9,7 @@
 
 use std::sync::Arc;
 
-use trefoil_model::types::{TYPE_DEPTH_MAX, VECTOR_DIMENSION_MAX};
-use trefoil_model::{CreateType, Field, Type, UserType};
+use trefoil_model::{CreateType, Field, TYPE_DEPTH_MAX, Type, UserType, VECTOR_DIMENSION_MAX};
 
 use super::cursor::Cursor;
 use super::lexer::Kind;

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::time::TTL_MAX_S;
 use trefoil_model::usertype::FIELDS_MAX;
-use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Durability, TableOptions, Type, UserType};
+use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Durability, TTL_MAX_S, TableOptions, Type, UserType};
 
 use super::entry::Birth;
 use super::refusal::{Reason, Refusal};

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Entries are independent of their neighbours. Their order is checked when streams are merged
-//! ([`crate::merge`]).
+//! ([`crate::Merge`]).
 
 pub mod view;
 

@@ -32,7 +32,7 @@ pub mod row;
 pub mod sha256;
 pub mod sink;
 pub mod skim;
-pub mod tag;
+pub(crate) mod tag;
 pub mod types;
 pub mod varint;
 pub mod vnode_set;

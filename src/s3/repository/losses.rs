@@ -7,8 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use trefoil_backup::objects::RequiredRegions;
 use trefoil_backup::restore::Wanted;
 use trefoil_meta::metadata::{ClusterState, Loss, LossCause};
-use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_model::{Stamp, Table, TableId};
+use trefoil_model::{CLOCKS_APART_US, Stamp, Table, TableId};
 
 use super::{Moment, Repository, When};
 use crate::Result;

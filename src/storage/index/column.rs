@@ -1,8 +1,9 @@
 //! Reads one column, of any kind, from the entries of a single memtable or SSTable.
 
 use bytes::Bytes;
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::codec::row::is_visible_at;
 use trefoil_model::codec::row::view::{CellView, KindView, Part, RowView};
-use trefoil_model::codec::row::{EncodedRow, is_visible_at};
 use trefoil_model::collection::put_together;
 use trefoil_model::{ClusteringKey, ColumnId, ColumnKind, Order, Result, Table, Type};
 

@@ -16,8 +16,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
+use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::lone_row;
-use trefoil_model::codec::row::{self, EncodedRow, Merged};
+use trefoil_model::codec::row::{self, Merged};
 use trefoil_model::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
 use trefoil_model::{ClusteringKey, PartitionKey, Result, Token};
 

@@ -13,8 +13,9 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil_model::Result;
+use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::RowView;
-use trefoil_model::codec::row::{self, EncodedRow, Merged};
+use trefoil_model::codec::row::{self, Merged};
 
 use super::arena::ALLOCATION_BYTES;
 

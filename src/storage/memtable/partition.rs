@@ -7,13 +7,13 @@
 
 use std::iter::Peekable;
 
+use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::view::MutationView;
-use trefoil_model::codec::row::{self, EncodedRow, Touch};
+use trefoil_model::codec::row::{self, Touch};
 use trefoil_model::codec::sink::Sink;
-use trefoil_model::ranges::Ranges;
 use trefoil_model::{
     Bound, ClusteringKey, Deletion, Direction, Fragment, Glance, Lone, PartitionHeader, PartitionKey, RangeDeletion,
-    Result, Slice,
+    Ranges, Result, Slice,
 };
 
 use super::arena::{Arena, Place};

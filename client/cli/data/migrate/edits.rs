@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 use trefoil_model::list::{ListEnd, ListPaths};
-use trefoil_model::time::TTL_MAX_S;
-use trefoil_model::{Timestamp, Type};
+use trefoil_model::{TTL_MAX_S, Timestamp, Type};
 use trefoil_proto::convert::value::{null, raw};
 use trefoil_proto::v1::cell_write::{self, Op as CellOp};
 use trefoil_proto::v1::change::Op;

@@ -2,8 +2,7 @@
 //! hides.
 
 use clap::{Args, ValueEnum};
-use trefoil_model::Stamp;
-use trefoil_model::time::TTL_MAX_S;
+use trefoil_model::{Stamp, TTL_MAX_S};
 
 use super::assumptions::{Assumptions, Policy, RowMarkers, UnknownTtl, is_clock_time};
 use super::pace::now_s;

@@ -1,7 +1,6 @@
 //! USING TIMESTAMP and USING TTL.
 
-use trefoil_model::time::TTL_MAX_S;
-use trefoil_model::{Timestamp, Type};
+use trefoil_model::{TTL_MAX_S, Timestamp, Type};
 
 use crate::execution::BoundValue;
 use crate::term::{Binder, Context, Receiver, Term};

@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 use trefoil_cluster::requests::changes::ClusteringRange;
-use trefoil_model::key::KEY_MAX_BYTES;
-use trefoil_model::{Bound, Order, Slice};
+use trefoil_model::{Bound, KEY_MAX_BYTES, Order, Slice};
 
 use super::Restrictions;
 use super::restriction::{Condition, Limit, Restriction, Values, byte_len, check_key_bytes, combinations, memory};

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use trefoil_meta::cql::Cursor;
 use trefoil_meta::cql::lexer::Kind;
-use trefoil_model::types::TYPE_DEPTH_MAX;
-use trefoil_model::{Type, UserType};
+use trefoil_model::{TYPE_DEPTH_MAX, Type, UserType};
 
 use super::parser::Parser;
 use crate::Result;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, EncodedRow};
-use trefoil_model::ranges::Ranges;
 use trefoil_model::{
-    ClusteringKey, Deletion, LiveColumns, Mutation, MutationBuilder, PartitionKey, RangeDeletion, Result, Row, TableId,
+    ClusteringKey, Deletion, LiveColumns, Mutation, MutationBuilder, PartitionKey, RangeDeletion, Ranges, Result, Row,
+    TableId,
 };
 
 use super::cells::Version;

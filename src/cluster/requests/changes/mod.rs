@@ -10,10 +10,10 @@ mod view_keys;
 
 use bytes::Bytes;
 use trefoil_model::list::ListPaths;
-use trefoil_model::time::{EXPIRY_MAX_S, TTL_MAX_S};
 use trefoil_model::{
-    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Deletion, Invalid, Liveness, LivenessKind,
-    Mutation, MutationBuilder, Order, PartitionKey, PurgeBy, Row, Slice, Stamp, Table, Timestamp, Timestamps, Type,
+    Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Deletion, EXPIRY_MAX_S, Invalid, Liveness,
+    LivenessKind, Mutation, MutationBuilder, Order, PartitionKey, PurgeBy, Row, Slice, Stamp, TTL_MAX_S, Table,
+    Timestamp, Timestamps, Type,
 };
 
 pub use elements::{ElementOp, element_type, removed_type};

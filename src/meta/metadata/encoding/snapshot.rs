@@ -15,9 +15,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::types::UnknownType;
 use trefoil_model::usertype::resolved;
-use trefoil_model::{Column, ColumnId, Error, Keyspace, KeyspaceId, NodeId, Result, Table, TableId, UserTypes, Vnode};
+use trefoil_model::{
+    Column, ColumnId, Error, Keyspace, KeyspaceId, NodeId, Result, Table, TableId, UnknownType, UserTypes, Vnode,
+};
 
 use super::{parts, sections};
 use crate::metadata::loads::Kind;

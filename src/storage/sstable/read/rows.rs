@@ -16,8 +16,7 @@ use std::sync::Arc;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::row_behind_key;
-use trefoil_model::merge::TakeRow;
-use trefoil_model::{Bound, Deletion, Direction, Error, Fragment, PartitionKey, Result, Slice};
+use trefoil_model::{Bound, Deletion, Direction, Error, Fragment, PartitionKey, Result, Slice, TakeRow};
 
 use super::blocks::Blocks;
 use crate::sstable::block::{Block, Span};

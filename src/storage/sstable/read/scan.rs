@@ -5,10 +5,9 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::merge::TakeRow;
 use trefoil_model::{
     Bound, Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ReadCost, Result, ScanRange, Slice, Stream,
-    Token,
+    TakeRow, Token,
 };
 
 use super::blocks::Blocks;

@@ -20,11 +20,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::mutation::RangeDeletion;
-use trefoil_model::ranges::Ranges;
 use trefoil_model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Direction, Fragment, Order, PartitionHeader,
-    PartitionKey, ReadCost, Result, Row, ScanRange, Slice, Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
+    PartitionKey, RangeDeletion, Ranges, ReadCost, Result, Row, ScanRange, Slice, Stamp, Stream, TableId, Timestamp,
+    Type, VnodeBits,
 };
 use uuid::Uuid;
 

@@ -12,10 +12,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::merge::Reserve;
 use trefoil_model::{
-    Direction, Error, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, Result, ScanRange, Slice, Step, Stream,
-    TableId, Token, TokenRange, Vnode,
+    Direction, Error, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, Reserve, Result, ScanRange, Slice, Step,
+    Stream, TableId, Token, TokenRange, Vnode,
 };
 
 use super::admission::vnodes_of;

@@ -14,9 +14,8 @@
 
 use std::sync::Arc;
 
-use trefoil_model::merge::Reserve;
 use trefoil_model::reconcile::merge_deletions;
-use trefoil_model::{Deletion, Direction, PartitionKey, ReadCost, Result, ScanRange, Slice};
+use trefoil_model::{Deletion, Direction, PartitionKey, ReadCost, Reserve, Result, ScanRange, Slice};
 
 use super::point::rows_sought;
 use crate::sstable::{Access, FragmentStream, PartitionStream, Plain, RowHash};

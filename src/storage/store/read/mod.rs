@@ -17,11 +17,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::merge::Reserve;
 use trefoil_model::reconcile::merge_deletions;
 use trefoil_model::{
-    Bound, Direction, Error, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Result,
-    RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange,
+    Bound, Direction, Error, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Reserve,
+    Result, RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange,
 };
 
 use super::integrity::quarantine::Quarantines;

@@ -1,12 +1,12 @@
 //! Builds one page of a read: encodes merged fragments and counts live rows until a limit is reached.
 
 use bytes::Bytes;
+use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{put_entry, put_header, put_row_bytes};
-use trefoil_model::codec::row::{self, EncodedRow, Touch};
-use trefoil_model::merge::Reserve;
+use trefoil_model::codec::row::{self, Touch};
 use trefoil_model::{
     Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey,
-    ReadCommand, Result, RowPosition, Step, Stream,
+    ReadCommand, Reserve, Result, RowPosition, Step, Stream,
 };
 
 use super::kway_merge::KWayMerge;

@@ -12,7 +12,8 @@
 
 use std::cmp::Reverse;
 
-use trefoil_model::codec::row::{EncodedRow, Merged, merged};
+use trefoil_model::codec::EncodedRow;
+use trefoil_model::codec::row::{Merged, merged};
 use trefoil_model::{Direction, PagePosition, PartitionHeader, PartitionKey, ReadCost, Result, Slice};
 
 use super::kway_merge::KWayMerge;

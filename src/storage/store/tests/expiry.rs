@@ -1,9 +1,9 @@
 //! Data that expires, through the whole range of time.
 
 use crate::naive::{rows, rows_between};
-use trefoil_model::time::{EXPIRY_MAX_S, TTL_MAX_S};
 use trefoil_model::{
-    Cell, CellKind, ColumnId, Direction, Fragment, Liveness, LivenessKind, ReadCommand, Row, Timestamp,
+    Cell, CellKind, ColumnId, Direction, EXPIRY_MAX_S, Fragment, Liveness, LivenessKind, ReadCommand, Row, TTL_MAX_S,
+    Timestamp,
 };
 
 use super::faults::in_every_form;

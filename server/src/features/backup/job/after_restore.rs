@@ -12,8 +12,7 @@ use tokio::time::sleep;
 use trefoil_backup::objects::objects::origin::ORIGIN_TAG;
 use trefoil_backup::objects::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil_meta::metadata::ClusterState;
-use trefoil_model::time::CLOCKS_APART_US;
-use trefoil_model::{Stamp, TableId};
+use trefoil_model::{CLOCKS_APART_US, Stamp, TableId};
 use trefoil_s3::Class;
 use uuid::Uuid;
 

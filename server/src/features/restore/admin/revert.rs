@@ -8,7 +8,7 @@ use trefoil_backup::restore::partitions::check_rewindable;
 use trefoil_cluster::ddl::RemovalFence;
 use trefoil_cluster::requests::TableView;
 use trefoil_meta::metadata::{Epoch, Object, Right};
-use trefoil_model::codec::tag::{Reversal, RevertedColumns};
+use trefoil_model::codec::{Reversal, RevertedColumns};
 use trefoil_model::{ColumnKind, Stamp};
 use trefoil_proto::convert::schema::fits;
 use trefoil_proto::{REWIND_KEYS_MAX, v1};
