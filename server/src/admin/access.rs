@@ -45,7 +45,7 @@ pub(crate) fn object<'a>(keyspace: &'a str, table: &'a str) -> Object<'a> {
 }
 
 /// Denies a statement unless the caller has the right for it on its `object`.
-pub(super) fn check_ddl(call: &Call, statement: &DdlStatement, object: Object<'_>) -> Result<(), Denial> {
+pub(crate) fn check_ddl(call: &Call, statement: &DdlStatement, object: Object<'_>) -> Result<(), Denial> {
     let part = match statement {
         DdlStatement::CreateKeyspace(_) | DdlStatement::CreateTable(_) | DdlStatement::CreateType(_) => {
             Permission::Create
@@ -63,7 +63,7 @@ pub(crate) fn table_or_keyspace<'a>(table: Option<&'a v1::TableRef>, keyspace: &
 }
 
 /// Removes the definitions that the caller may not see. A right on a table shows its keyspace and the types it uses.
-pub(super) fn hide_schema(call: &Call, state: &ClusterState, schema: &mut v1::DescribeResponse) {
+pub(crate) fn hide_schema(call: &Call, state: &ClusterState, schema: &mut v1::DescribeResponse) {
     if call.is_unrestricted() {
         return;
     }
@@ -114,14 +114,14 @@ pub(super) fn check_cancel(call: &Call, state: &ClusterState, tables: &BTreeSet<
 }
 
 /// Denies a restore, undo or rewind unless the caller may create and fill tables in `target`.
-pub(super) fn check_load(call: &Call, target: Object<'_>) -> Result<(), Denial> {
+pub(crate) fn check_load(call: &Call, target: Object<'_>) -> Result<(), Denial> {
     call.require(Right::Schema, target)?;
     call.require(Right::Write, target)
 }
 
 /// Denies a restore from `source` unless the caller may read there and may create and fill the tables. `own` is the
 /// node's backup location. Returns whether the caller may also learn of the rest of the source's bucket.
-pub(super) fn check_restore(
+pub(crate) fn check_restore(
     call: &Call,
     request: &v1::RestoreRequest,
     source: &v1::BackupPlace,
@@ -153,7 +153,7 @@ pub(super) fn check_restore(
     Ok(is_within(&bucket, own) || call.may(Right::Restore, Object::Bucket(&path_of(&bucket))))
 }
 
-pub(super) fn path_of(place: &v1::BackupPlace) -> BucketPath {
+pub(crate) fn path_of(place: &v1::BackupPlace) -> BucketPath {
     BucketPath::new(&place.endpoint, &place.bucket, &place.prefix)
 }
 
@@ -162,7 +162,7 @@ fn is_within(source: &v1::BackupPlace, own: Option<&v1::BackupPlace>) -> bool {
 }
 
 /// Denies reading backups at `source` with the node's credentials, unless it is the node's `own` location or granted.
-pub(super) fn check_source(call: &Call, source: &v1::BackupPlace, own: Option<&v1::BackupPlace>) -> Result<(), Denial> {
+pub(crate) fn check_source(call: &Call, source: &v1::BackupPlace, own: Option<&v1::BackupPlace>) -> Result<(), Denial> {
     if !is_within(source, own) {
         call.require(Right::Restore, Object::Bucket(&path_of(source)))?;
         // The region becomes part of the host name, where a dot could select another host.

@@ -23,13 +23,13 @@ const PROBATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The latest committed state, for a command that omits changes that are already in effect, or that builds its
 /// entry from current values.
-pub(super) async fn latest_state(cluster: &Cluster) -> Result<Arc<ClusterState>, v1::Error> {
+pub(crate) async fn latest_state(cluster: &Cluster) -> Result<Arc<ClusterState>, v1::Error> {
     let latest = metadata_log::latest_state(&*cluster.log, PROPOSE_TIMEOUT).await;
     latest.map_err(|error| schema::admin::refused(error, &cluster.log.state()))
 }
 
 /// Returns whether `entry` changed anything, and the nodes that have not confirmed it.
-pub(super) async fn commit_everywhere(cluster: &Cluster, entry: Entry) -> Result<(bool, Vec<u32>), v1::Error> {
+pub(crate) async fn commit_everywhere(cluster: &Cluster, entry: Entry) -> Result<(bool, Vec<u32>), v1::Error> {
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await;
     let proposed = proposed.map_err(|error| schema::admin::refused(error, &cluster.log.state()))?;
     applied_everywhere(cluster, proposed.epoch, APPLY_TIMEOUT).await;
@@ -46,7 +46,7 @@ pub(super) async fn commit_everywhere(cluster: &Cluster, entry: Entry) -> Result
 
 /// Waits until every live node, including this one, has applied `epoch`, but at most for `patience`. Returns the
 /// nodes that have not.
-pub(super) async fn applied_everywhere(cluster: &Cluster, epoch: Epoch, patience: Duration) -> Vec<NodeId> {
+pub(crate) async fn applied_everywhere(cluster: &Cluster, epoch: Epoch, patience: Duration) -> Vec<NodeId> {
     let for_trusted = clock::after(patience);
     let for_suspects = clock::after(patience.min(PROBATION_TIMEOUT));
     let mut changes = cluster.shared.peers.changes();

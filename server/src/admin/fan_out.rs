@@ -12,15 +12,15 @@ use trefoil_proto::v1::CallKind;
 use crate::cluster::Cluster;
 
 /// How long another node may take to send its report.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long another node may take to flush its memtables.
-pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends `call` to each of `nodes` with the timeout `time`, and returns the answers in the same order. `own`
 /// answers for this node. `of` builds the result for a node from its answer or its error. A node that is not
 /// considered alive is not asked.
-pub(super) async fn ask_each<'a, A: Message + Default>(
+pub(crate) async fn ask_each<'a, A: Message + Default>(
     cluster: &'a Cluster,
     nodes: &[NodeId],
     (kind, call, time): (CallKind, &impl Message, Duration),

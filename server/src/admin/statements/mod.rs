@@ -9,7 +9,7 @@ mod roles;
 mod schema;
 mod system;
 mod trace_tables;
-pub(super) mod view_builds;
+pub(crate) mod view_builds;
 
 use std::sync::Arc;
 

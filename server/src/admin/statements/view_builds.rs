@@ -42,7 +42,7 @@ pub(in crate::admin) async fn gather(
 }
 
 /// Answers for this node.
-pub(in crate::admin) async fn own(cluster: &Cluster) -> Result<v1::BuiltViewList, Status> {
+pub(crate) async fn own(cluster: &Cluster) -> Result<v1::BuiltViewList, Status> {
     let shared = cluster.shared.clone();
     let state = cluster.state();
     let list = move || {

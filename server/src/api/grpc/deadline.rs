@@ -10,7 +10,7 @@ const RESPONSE_MARGIN_DIVISOR: u32 = 10;
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// How long an operation may take, given the caller's timeout. `None` if the header is missing or invalid.
-pub(super) fn timeout(metadata: &MetadataMap) -> Option<Duration> {
+pub(crate) fn timeout(metadata: &MetadataMap) -> Option<Duration> {
     let waits = parse(metadata.get("grpc-timeout")?.to_str().ok()?)?;
     Some(waits - (waits / RESPONSE_MARGIN_DIVISOR).min(RESPONSE_MARGIN_MAX))
 }

@@ -83,7 +83,7 @@ impl HealthService {
     }
 
     /// Waits until the node begins to stop.
-    pub(super) async fn stopping(&self) {
+    pub(crate) async fn stopping(&self) {
         // This cannot fail, because `self` is a sender.
         let _ = self.state.subscribe().wait_for(|state| *state == State::Stopping).await;
     }

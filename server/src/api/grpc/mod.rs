@@ -11,7 +11,7 @@
 
 pub(crate) mod data;
 pub(crate) mod deadline;
-mod health;
+pub(crate) mod health;
 pub(crate) mod latest;
 pub(crate) mod middleware;
 pub(crate) mod service;

@@ -26,4 +26,4 @@ macro_rules! service {
     };
 }
 
-pub(super) use {macro_rules_attribute::apply, service};
+pub(crate) use {macro_rules_attribute::apply, service};

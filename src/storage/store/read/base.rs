@@ -24,9 +24,9 @@ use crate::store::{Content, Store};
 /// The data that a table lacks on this node.
 pub struct Base {
     /// The vnodes that are not local.
-    pub(crate) missing: BTreeSet<Vnode>,
+    pub missing: BTreeSet<Vnode>,
     /// `None` until the plan has been read from the bucket.
-    pub(crate) files: Option<Arc<dyn BaseFiles>>,
+    pub files: Option<Arc<dyn BaseFiles>>,
 }
 
 /// The files of a base. Reading them may block for as long as the bucket takes.

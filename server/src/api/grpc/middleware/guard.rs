@@ -34,7 +34,7 @@ pub(in crate::api::grpc) fn protect(routes: Routes, auth: Arc<Auth>) -> Routes {
 }
 
 /// Splits a request that has passed the guard into its caller and its message.
-pub(in crate::api::grpc) fn open<T>(request: tonic::Request<T>) -> Result<(Arc<Call>, T), Status> {
+pub(crate) fn open<T>(request: tonic::Request<T>) -> Result<(Arc<Call>, T), Status> {
     let (_, mut extensions, message) = request.into_parts();
     let call = extensions.remove().ok_or_else(|| Status::internal("the caller was not identified"))?;
     Ok((call, message))

@@ -3,7 +3,7 @@
 
 pub(super) mod buffers;
 pub(super) mod cluster_check;
-pub(super) mod guard;
+pub(crate) mod guard;
 pub(super) mod messages;
 pub(super) mod methods;
 mod rules;
