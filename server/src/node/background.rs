@@ -10,7 +10,6 @@ use super::{Node, NodeSettings, readiness};
 use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::features::clock::timekeeping::{CeilingFile, Timekeeper, keep_raised};
-use crate::jobs;
 use crate::replication::stream_resets::DeferredReset;
 use crate::runtime::erased::{spawn, spawn_on};
 
