@@ -322,8 +322,8 @@ mod tests {
     #[test]
     fn the_teller_says_which_region_is_home() {
         assert_eq!(Topology::new(message()).unwrap().reported_in, None);
-        let told = v1::Topology { answered_by: 7, ..message() };
-        assert_eq!(Topology::new(told).unwrap().reported_in.as_deref(), Some("us"));
+        let reported = v1::Topology { answered_by: 7, ..message() };
+        assert_eq!(Topology::new(reported).unwrap().reported_in.as_deref(), Some("us"));
     }
 
     #[test]

@@ -22,7 +22,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::SetOnce;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal, birth_at, birth_with_witness};
+use trefoil_meta::metadata::{
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Refusal, bootstrap_with_witness, initial_state,
+};
 use trefoil_meta::ring::{Node, Zone};
 use trefoil_model::{Error, NodeId, Result, VnodeBits};
 use trefoil_proto::v1::CallKind;
@@ -194,9 +196,9 @@ impl BootstrapHandler {
     /// Serves a call from another node.
     pub async fn handle(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         match (self.log.get(), kind) {
-            (Some(log), CallKind::Birth) => Ok(self.introduce(&log.state(), body)?.encode()),
+            (Some(log), CallKind::BootstrapRecord) => Ok(self.introduce(&log.state(), body)?.encode()),
             (Some(log), _) => log.handle(kind, body).await,
-            (None, CallKind::Birth) if self.empty.get().is_some() => {
+            (None, CallKind::BootstrapRecord) if self.empty.get().is_some() => {
                 let theirs = Hello::decode(body).map_err(|error| CallError::Refused(error.to_string()))?;
                 if let Some(difference) = self.hello().difference(&theirs) {
                     self.different.get_or_init(|| (theirs.peer_address, difference));
@@ -255,7 +257,7 @@ impl BootstrapHandler {
             return refuse(format!("cluster.initial_members: {difference}"));
         }
 
-        Ok(Introduction::Born(Box::new(state.clone())))
+        Ok(Introduction::Bootstrapped(Box::new(state.clone())))
     }
 }
 
@@ -304,7 +306,7 @@ pub(crate) async fn enter(
 
     let campaign = async {
         if is_founding {
-            log.campaign(timing.birth_retry, timing.election_max).await;
+            log.campaign(timing.bootstrap_retry, timing.election_max).await;
         }
     };
     let (started, ()) = tokio::join!(record_started(&log), campaign);
@@ -388,7 +390,7 @@ async fn await_bootstrap(
         }
 
         match asked {
-            Round::Born(state) => return Ok((own_node_id(&handler.config, &state)?, *state)),
+            Round::Bootstrapped(state) => return Ok((own_node_id(&handler.config, &state)?, *state)),
             Round::AllEmpty(hellos) if is_first(&handler.config) => {
                 let state = decide(&handler.config, handler.witness, &hellos)?;
                 tracing::info!(cluster = %state.cluster(), name = state.name(), "bootstrapped a new cluster");
@@ -403,7 +405,7 @@ async fn await_bootstrap(
         }
 
         round += 1;
-        tokio::time::sleep(timing.birth_retry).await;
+        tokio::time::sleep(timing.bootstrap_retry).await;
     }
 }
 
@@ -413,7 +415,7 @@ fn is_first(config: &BootstrapConfig) -> bool {
 
 /// The outcome of one round of handshakes with all other members.
 enum Round {
-    Born(Box<ClusterState>),
+    Bootstrapped(Box<ClusterState>),
     AllEmpty(Vec<Hello>),
     Waiting(Vec<String>),
 }
@@ -423,7 +425,7 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
     let question = own.encode();
     let others = own.members.iter().map(|member| member.address.as_str()).filter(|at| *at != own.peer_address);
     let asked = others.map(|address| {
-        let call = rpc.call_address(address, CallKind::Birth, question.clone(), ANSWER_TIMEOUT);
+        let call = rpc.call_address(address, CallKind::BootstrapRecord, question.clone(), ANSWER_TIMEOUT);
         async move { (address, call.await) }
     });
 
@@ -445,7 +447,7 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
 
         match introduction {
             // A member with a newer state may still refuse this node.
-            Introduction::Born(state) => born = born.or(Some(state)),
+            Introduction::Bootstrapped(state) => born = born.or(Some(state)),
             Introduction::Refused(reason) => return Err(BootstrapError::Turned { address: address.into(), reason }),
             Introduction::Empty(hello) => match own.difference(&hello) {
                 Some(difference) => return Err(BootstrapError::Different { address: address.into(), difference }),
@@ -458,7 +460,7 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
     }
 
     if let Some(state) = born {
-        return Ok(Round::Born(state));
+        return Ok(Round::Bootstrapped(state));
     }
     Ok(if missing.is_empty() { Round::AllEmpty(hellos) } else { Round::Waiting(missing) })
 }
@@ -485,7 +487,7 @@ fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -
         client_address: client_address(&member.address),
     });
 
-    let birth = Birth {
+    let bootstrap = BootstrapRecord {
         cluster: Uuid::new_v4(),
         name: config.cluster.clone(),
         vnode_bits: config.vnode_bits,
@@ -493,8 +495,8 @@ fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -
     };
 
     let state = match witness {
-        Some(witness) => birth_with_witness(&birth, witness),
-        None => birth_at(&birth, founding_level()),
+        Some(witness) => bootstrap_with_witness(&bootstrap, witness),
+        None => initial_state(&bootstrap, founding_level()),
     };
     state.map(|state| state.with_one_zone_backups().with_frequent_archiving())
 }

@@ -43,7 +43,7 @@ pub(crate) struct Registration {
 
 impl Client {
     /// Records the client's protocol version and driver. Only the first call has an effect.
-    pub(crate) fn greet(&self, protocol_version: u32, driver: impl FnOnce() -> String) {
+    pub(crate) fn record_handshake(&self, protocol_version: u32, driver: impl FnOnce() -> String) {
         self.greeting.get_or_init(|| {
             let driver = driver();
             (driver[..driver.floor_char_boundary(DRIVER_BYTES_MAX)].to_owned(), protocol_version)

@@ -32,7 +32,7 @@ const FAST: Timing = Timing {
     election_min: Duration::from_millis(200),
     election_max: Duration::from_millis(400),
     pull: Duration::from_millis(50),
-    birth_retry: Duration::from_millis(10),
+    bootstrap_retry: Duration::from_millis(10),
 };
 
 /// Which desks stand where, which addresses are cut off, and how long everything is on its way.

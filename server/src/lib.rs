@@ -66,7 +66,7 @@ mod systemd;
 pub mod version;
 
 // For `tests/fuzz`.
-pub use crate::features::clock::timekeeping::CeilingFile;
+pub use crate::features::clock::timekeeping::ClockBoundFile;
 pub use crate::features::restore::job::task::Order;
 pub use api::grpc::request_memory;
 pub use bootstrap::introduction_again;

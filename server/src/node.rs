@@ -59,8 +59,8 @@ use crate::bootstrap::{self, BootstrapConfig, BootstrapError, BootstrapHandler, 
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::config::{Config, CqlAddresses};
-use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
-use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
+use crate::coordinate::{Admission, Guardrails, Lane, LaneHintSender, Limits, PartitionQueues, Shared};
+use crate::features::clock::timekeeping::{ClockBoundFile, Timekeeper};
 use crate::features::repair::audit::Auditor;
 use crate::features::restore::job::task::{RestoreTasks, S3Buckets, TaskContext};
 use crate::foreground::Foreground;
@@ -102,7 +102,7 @@ pub struct NodeSettings {
     /// The CQL port, if the node has one.
     pub cql: Option<CqlAddresses>,
     /// The settings that identify this node and its cluster.
-    pub birth: BootstrapConfig,
+    pub bootstrap: BootstrapConfig,
     /// Further peer addresses at which to ask for the addresses of nodes that have moved.
     pub seeds: Vec<String>,
     /// The settings that a node gets when it joins through this one, in TOML.
@@ -155,7 +155,7 @@ impl NodeSettings {
             peer_address: config.node.peer_address.to_string(),
             client_address: config.node.client_address.to_string(),
             cql: config.network.cql.clone(),
-            birth: BootstrapConfig {
+            bootstrap: BootstrapConfig {
                 cluster: config.cluster.name.clone(),
                 vnode_bits: config.cluster.vnodes,
                 peer_address: config.advertised_peer_address(),
@@ -188,12 +188,12 @@ impl NodeSettings {
 
     /// The setting that names where the node listens for peers.
     fn peer_setting(&self) -> &'static str {
-        if self.peer_address == self.birth.peer_address { "node.peer_address" } else { "node.peer_listen" }
+        if self.peer_address == self.bootstrap.peer_address { "node.peer_address" } else { "node.peer_listen" }
     }
 
     /// The setting that names where the node listens for clients.
     fn client_setting(&self) -> &'static str {
-        if self.client_address == self.birth.client_address { "node.client_address" } else { "node.client_listen" }
+        if self.client_address == self.bootstrap.client_address { "node.client_address" } else { "node.client_listen" }
     }
 }
 
@@ -217,7 +217,7 @@ impl Node {
     /// Starts a node and returns once it serves requests. In a new cluster, this waits until all other initial members
     /// have appeared.
     pub async fn start(settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
-        let transport = Transport::open(&settings.transport, &settings.birth.cluster)?;
+        let transport = Transport::open(&settings.transport, &settings.bootstrap.cluster)?;
         Node::launch(transport, settings, vfs, &|_| ()).await
     }
 
@@ -235,7 +235,8 @@ impl Node {
 
         // Open the peer port first: other nodes need its answers to bootstrap and to elect a leader.
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let handler = BootstrapHandler::new(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
+        let handler =
+            BootstrapHandler::new(settings.bootstrap.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let clients = ClientPort::new(settings.auth.clone());
@@ -249,11 +250,11 @@ impl Node {
         // Join the metadata log, and learn the cluster state.
         let directory = &settings.data_directory;
         let log = bootstrap::enter(&handler, vfs.clone(), directory, rpc.clone(), Timing::default()).await?;
-        let ceiling = Arc::new(CeilingFile::new(vfs.clone(), directory));
+        let clock_bound = Arc::new(ClockBoundFile::new(vfs.clone(), directory));
 
         // These run together: a voter takes no part before the check, and the check waits for other nodes.
         let without_others = settings.replication.without_others;
-        let check = handshake::check_directory(&*rpc, &*log, &heard, ceiling.read()?, without_others);
+        let check = handshake::check_directory(&*rpc, &*log, &heard, clock_bound.read()?, without_others);
         let migration = handler.migrate(&*rpc, &log, progress);
         let (is_older_copy, ()) = tokio::try_join!(check.map_err(BootstrapError::Core), migration)?;
         if is_older_copy {
@@ -268,8 +269,8 @@ impl Node {
         remove_kept_shards(&*vfs, &settings.data_directory)?;
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
         let site = backups::site(&*vfs, &settings, &store);
-        let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
-        let before = PreviousRuns { identity, store: &store, ceiling: &ceiling, heard };
+        let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &clock_bound).await?;
+        let before = PreviousRuns { identity, store: &store, clock_bound: &clock_bound, heard };
         let StartedRun { naming, incarnation, replication } =
             before.begin(&*rpc, &state, &settings.replication).await?;
         replication.limit_streaming(settings.streaming.mib_per_s << 20);
@@ -295,7 +296,7 @@ impl Node {
             limits: settings.limits.clone(),
             guardrails: settings.guardrails.clone(),
             hints: Arc::new(Hints::new(settings.hints).with_clock(timekeeper.trusted())),
-            counters: CounterTurns::of_run(rand::random()),
+            counters: PartitionQueues::of_run(rand::random()),
             archive,
             dropped_out: log.dropped_out().clone(),
             incarnation,
@@ -311,9 +312,9 @@ impl Node {
         let restore_tasks = restore_tasks(&vfs, &settings, &shared, foreground);
         let backups = backups::context(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
 
-        let postman = Arc::new(LanePostman::new(lanes.clone()));
+        let hint_sender = Arc::new(LaneHintSender::new(lanes.clone()));
         let directory = settings.data_directory.join("hints");
-        let ground = Ground { vfs: vfs.clone(), directory, owner: identity, postman };
+        let ground = Ground { vfs: vfs.clone(), directory, owner: identity, hint_sender };
         shared.hints.start(ground).map_err(StartError::Thread)?;
 
         let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
@@ -322,8 +323,8 @@ impl Node {
 
         let mut node =
             Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
-        node.tasks.push(spawn(health::watch(node.shared.clone(), node.log.clone(), ceiling.clone(), rpc)));
-        node.start_followers(ceiling, timekeeper, cluster, LiveSettings::new(&settings, &admin));
+        node.tasks.push(spawn(health::watch(node.shared.clone(), node.log.clone(), clock_bound.clone(), rpc)));
+        node.start_followers(clock_bound, timekeeper, cluster, LiveSettings::new(&settings, &admin));
         node.start_jobs(&admin, &settings, vfs);
 
         // Open the client ports last, once the links are up and the metadata is current.

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::key::KEY_END;
 use super::ordered::COMPONENT;
 use super::{
-    ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, MutationName, NodeId, Order, PartitionKey, Scaling,
+    ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, MutationId, NodeId, Order, PartitionKey, Scaling,
     Slice, Stamp, Table, TableId, TableOptions, Token, Type, VnodeBits,
 };
 use crate::Result;
@@ -46,7 +46,7 @@ const KEY_BYTES: usize = 29;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// Its mutation ID.
-    pub id: MutationName,
+    pub id: MutationId,
     /// Its HLC timestamp.
     pub stamp: Stamp,
     /// The encoded mutation; not validated.
@@ -54,13 +54,13 @@ pub struct Change {
 }
 
 /// The ID of the note of a record.
-pub fn note_id(stamp: Stamp, mutation: &[u8]) -> MutationName {
-    MutationName { sequence: Token::of(mutation).0 as u64, ..first_note(stamp) }
+pub fn note_id(stamp: Stamp, mutation: &[u8]) -> MutationId {
+    MutationId { sequence: Token::of(mutation).0 as u64, ..first_note(stamp) }
 }
 
 /// The lowest ID that a note from this HLC timestamp on can have.
-pub fn first_note(stamp: Stamp) -> MutationName {
-    MutationName { origin: NOTE_ORIGIN, incarnation: stamp.0.max(0) as u64, sequence: 0 }
+pub fn first_note(stamp: Stamp) -> MutationId {
+    MutationId { origin: NOTE_ORIGIN, incarnation: stamp.0.max(0) as u64, sequence: 0 }
 }
 
 /// The change log of `source`. For the store, its name ends with the ID of `source`, and its lateness is
@@ -115,7 +115,7 @@ pub fn partitions(bits: VnodeBits) -> Vec<PartitionKey> {
 /// The clustering key of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartKey {
-    pub id: MutationName,
+    pub id: MutationId,
     /// The index of this part of the mutation, from 0.
     pub part: u16,
     pub parts: u16,
@@ -143,15 +143,15 @@ impl PartKey {
         let number =
             |from: usize, to: usize| key[from..to].iter().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
         let origin = NodeId(number(1, 5) as u32);
-        let id = MutationName { origin, incarnation: number(6, 14), sequence: number(15, 23) };
+        let id = MutationId { origin, incarnation: number(6, 14), sequence: number(15, 23) };
         let decoded = PartKey { id, part: number(24, 26) as u16, parts: number(26, 28) as u16 };
         (decoded.encode().as_slice() == key).then_some(decoded)
     }
 }
 
 /// The rows of these mutation IDs.
-pub fn rows_of(ids: &RangeInclusive<MutationName>) -> Result<Slice> {
-    let key = |id: MutationName, part: u16| {
+pub fn rows_of(ids: &RangeInclusive<MutationId>) -> Result<Slice> {
+    let key = |id: MutationId, part: u16| {
         ClusteringKey::from_bytes(Bytes::copy_from_slice(&PartKey { id, part, parts: part }.encode()))
     };
     Ok(Slice { start: key(*ids.start(), 0)?.before(), end: key(*ids.end(), u16::MAX)?.after() })

@@ -90,8 +90,12 @@ impl Counter {
         Cell { timestamp: self.changed_at(timestamp), kind: CellKind::Counter(self) }
     }
 
-    pub(super) fn changed_at(&self, without_birth: Timestamp) -> Timestamp {
-        self.shards.iter().map(|shard| shard.changed_at().unwrap_or(without_birth)).max().unwrap_or(without_birth)
+    pub(super) fn changed_at(&self, without_bootstrap: Timestamp) -> Timestamp {
+        self.shards
+            .iter()
+            .map(|shard| shard.changed_at().unwrap_or(without_bootstrap))
+            .max()
+            .unwrap_or(without_bootstrap)
     }
 
     /// The counter's value: the sum of its shards. It wraps around at 64 bits, like increments everywhere else, because

@@ -42,7 +42,6 @@ pub mod invariant;
 pub(crate) mod key;
 pub mod level;
 pub mod list;
-pub(crate) mod lone;
 pub(crate) mod merge;
 pub(crate) mod mutation;
 #[cfg(test)]
@@ -50,6 +49,7 @@ pub(crate) mod naive;
 pub(crate) mod name;
 pub mod ordered;
 pub mod pacing;
+pub(crate) mod point_lookup;
 pub mod purge;
 pub(crate) mod query;
 pub(crate) mod ranges;
@@ -82,10 +82,10 @@ pub use index::{CLASS_OPTION, CreateIndex, DropIndex, Index, IndexKind, IndexTar
 pub use inert::{InertOptions, InertValue};
 pub use invalid::Invalid;
 pub use key::{Bound, ClusteringKey, Edge, KEY_MAX_BYTES, PartitionKey, Slice};
-pub use lone::{Glance, Lone};
 pub use merge::{Merge, Reconcile, Reserve, Step, Stream, TakeRow};
 pub use mutation::{Mutation, MutationBuilder, RangeDeletion};
-pub use name::{Identity, MutationName, NodeId};
+pub use name::{Identity, MutationId, NodeId};
+pub use point_lookup::{PointLookup, SingleRow};
 pub use purge::PurgeBy;
 pub use query::{Page, PageEnd, PagePosition, ReadCommand, RowPosition, ScanRange, Target};
 pub use ranges::Ranges;

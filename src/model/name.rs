@@ -22,7 +22,7 @@ impl fmt::Display for NodeId {
 /// IDs only track which replica has which mutation. They are never used to drop one: a mutation that arrives twice is
 /// merged twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MutationName {
+pub struct MutationId {
     /// The replica that coordinated the mutation.
     pub origin: NodeId,
     /// The HLC timestamp at which that run of the origin started. It is fsynced before the run assigns its first ID,

@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn the_damaged_object_is_that_of_the_place_and_never_one_in_the_reason() {
         let other = layout::file(&[8; 32], None);
-        for key in [layout::file(&[7; 32], None), layout::file(&[7; 32], Some(9)), layout::piece(NodeId(2), 3)] {
+        for key in [layout::file(&[7; 32], None), layout::file(&[7; 32], Some(9)), layout::chunk(NodeId(2), 3)] {
             for place in [key.clone(), format!("s3://log/obj/é/{key}")] {
                 let error = Error::new(Class::NotFound, "GET", &place, &other);
                 let expected = Some(Damage { object: Some(key.clone()) });

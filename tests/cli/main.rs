@@ -470,8 +470,8 @@ async fn hints_are_shown_paused_and_dropped() {
     assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (Some(1), true), "{error}");
     let paused = cli.ok(&["hints", "pause", "--node", "1"]).await;
     assert!(paused.contains("paused"), "{paused}");
-    let told = json(&cli.ok(&["hints", "--node", "1", "--target", "3", "--json"]).await);
-    assert_eq!(told["targets"][0]["refused_age"], 2, "{told}");
+    let reported = json(&cli.ok(&["hints", "--node", "1", "--target", "3", "--json"]).await);
+    assert_eq!(reported["targets"][0]["refused_age"], 2, "{reported}");
     let dropped = cli.ok(&["hints", "drop", "--node", "1", "--target", "3"]).await;
     let expected = "node 1: dropped 4.00 KiB of hints for node 3, which lacks them until repaired\n";
     assert_eq!(dropped, expected);

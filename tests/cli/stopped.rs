@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde_json::Value as Json;
 use tempfile::TempDir;
-use trefoil_backup::objects::{Piece, PieceHead, StateAt};
+use trefoil_backup::objects::{LogChunk, LogChunkHead, StateAt};
 use trefoil_cluster::hints::{Hint, HintLog, LogOptions};
 use trefoil_meta::metadata::encode_table;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Deletion, Durability, Error,
-    Identity, KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion,
+    Identity, KeyspaceId, Liveness, LivenessKind, Mutation, MutationId, NodeId, Order, PartitionKey, RangeDeletion,
     Row, Stamp, Table, TableId, TableOptions, Timestamp, Type, VnodeBits,
 };
 use trefoil_storage::commitlog::Position;
@@ -47,7 +47,7 @@ const BESIDE: [(&str, &str, usize); 7] = [
 ];
 
 /// A state of the cluster that is in no backup yet.
-const UNTOLD: &str = "untold/0000000000000003";
+const UNREPORTED: &str = "untold/0000000000000003";
 
 fn spec() -> TableSpec {
     TableSpec {
@@ -89,7 +89,7 @@ impl Node {
         node
     }
 
-    /// The files of [`BESIDE`], [`UNTOLD`], and a hint for node 2.
+    /// The files of [`BESIDE`], [`UNREPORTED`], and a hint for node 2.
     fn put_beside(&self) {
         for (name, hex, _) in BESIDE {
             let path = self.path(name);
@@ -106,7 +106,7 @@ impl Node {
             std::fs::write(self.path(without_checksum), "").unwrap();
         }
         std::fs::create_dir_all(self.path("untold")).unwrap();
-        std::fs::write(self.path(UNTOLD), untold(3)).unwrap();
+        std::fs::write(self.path(UNREPORTED), unreported(3)).unwrap();
         let options = LogOptions {
             directory: self.path("hints/2"),
             owner: identity(),
@@ -116,7 +116,7 @@ impl Node {
             window_us: i64::MAX,
         };
         let mut log = HintLog::open(Arc::new(DiskVfs), options).unwrap();
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: 1 };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: 1 };
         let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), Stamp(1), &row(1));
         let vnode = identity().vnode_bits.vnode(record.token());
         let hint = Hint { written_at_us: 1, keyspace: KeyspaceId(1), vnode, record: record.bytes().clone() };
@@ -147,7 +147,7 @@ impl Node {
 
     fn write(&mut self, mutation: Mutation) {
         self.sequence += 1;
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
         let stamp = Stamp(self.sequence as i64);
         let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), stamp, &mutation);
         let store = self.store.as_ref().unwrap();
@@ -210,23 +210,23 @@ fn from_hex(hex: &str) -> Vec<u8> {
 }
 
 /// The file of this number that tells a state.
-fn untold(number: u64) -> Bytes {
+fn unreported(number: u64) -> Bytes {
     let Identity { cluster, node, .. } = identity();
     let state = from_hex(include_str!("../golden/data/v1/cluster-state.hex")).into();
-    let head = PieceHead {
+    let head = LogChunkHead {
         cluster,
         node,
         number,
         from: Position::default(),
         to: Position::default(),
-        told: Stamp::default(),
+        reported: Stamp::default(),
         made_at: Stamp(1),
         records: 0,
         stamps: None,
         names: Default::default(),
         states: vec![StateAt { applied_at: Stamp(1), state }],
     };
-    Piece::new(head, &[], identity().vnode_bits).encode()
+    LogChunk::new(head, &[], identity().vnode_bits).encode()
 }
 
 /// `demo.t (p text, c int, v text, n int, PRIMARY KEY (p, c))`, with the numbers that columns have here.
@@ -310,8 +310,8 @@ fn a_stopped_node_is_checked_and_left_as_it_was() {
     assert!(summary.contains(" records; 1 hint, "), "{said}");
     assert!(summary.ends_with("; no problems found"), "{said}");
     for (name, ..) in BESIDE {
-        let told = format!("not checked: {}: checksum is valid, ", node.folder(name));
-        assert!(unchecked.contains(&told), "{name}: {said}");
+        let reported = format!("not checked: {}: checksum is valid, ", node.folder(name));
+        assert!(unchecked.contains(&reported), "{name}: {said}");
     }
     assert_eq!(unchecked.lines().count(), BESIDE.len(), "{said}");
     let none = Json::Array(Vec::new());
@@ -353,7 +353,7 @@ fn a_damaged_store_is_told_by_file_and_place() {
 fn what_lies_beside_the_store_is_told_by_file() {
     let node = Node::stopped();
     let hints = ("hints/2/00000000000000000001.hints", 80);
-    for (name, at) in BESIDE.iter().map(|(name, _, at)| (*name, *at)).chain([hints, (UNTOLD, 40)]) {
+    for (name, at) in BESIDE.iter().map(|(name, _, at)| (*name, *at)).chain([hints, (UNREPORTED, 40)]) {
         let path = node.path(name);
         damage(&path, at);
         let (out, err) = fails(&["check", "--dir", &node.folder("")]);

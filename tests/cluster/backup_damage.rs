@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::Value as Json;
-use trefoil_backup::objects::{Piece, layout};
+use trefoil_backup::objects::{LogChunk, layout};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, Token};
 use trefoil_proto::v1::Consistency::All;
@@ -336,7 +336,7 @@ async fn a_damaged_log_chunk_stops_neither_restores_nor_archiving() {
         let reaches = |node| {
             let (path, bytes) = read(past.bucket.objects(&layout::log_of(NodeId(node))).pop().unwrap());
             let key = layout::log_of(NodeId(node)) + path.file_name().unwrap().to_str().unwrap();
-            Piece::decode(&key, &bytes.into()).is_ok_and(|chunk| chunk.head.told.0 >= at)
+            LogChunk::decode(&key, &bytes.into()).is_ok_and(|chunk| chunk.head.reported.0 >= at)
         };
         (1..=3).all(reaches).then_some(()).ok_or("one does not")
     })

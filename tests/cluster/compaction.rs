@@ -93,9 +93,12 @@ async fn files_are_merged_by_themselves_and_on_demand_and_a_dead_node_is_named()
         cluster.door(1).write(1, value, All).await.unwrap();
         answer(client.flush(timed(FlushRequest::default())).await).unwrap();
     }
-    let told = compaction(&cluster.door(2)).await;
-    assert_eq!((told.len(), files(&told)), (3, vec![2, 2, 2]), "{told:?}");
-    assert!(told.iter().all(|node| node.tables[0].table == "kv" && node.tables[0].read_amplification == 2), "{told:?}");
+    let reported = compaction(&cluster.door(2)).await;
+    assert_eq!((reported.len(), files(&reported)), (3, vec![2, 2, 2]), "{reported:?}");
+    assert!(
+        reported.iter().all(|node| node.tables[0].table == "kv" && node.tables[0].read_amplification == 2),
+        "{reported:?}"
+    );
     for id in cluster.ids() {
         let [files, read, write, space] = amplification(&cluster, id).await;
         assert_eq!((files, read, write), (2.0, 2.0, 1.0), "node {id}");
@@ -113,8 +116,8 @@ async fn files_are_merged_by_themselves_and_on_demand_and_a_dead_node_is_named()
         until("the metrics tell of the merge", async || {
             let [files, read, write, space] = amplification(&cluster, id).await;
             // Two files were flushed, and about one more was written.
-            let is_told = (files, read, space) == (1.0, 1.0, 1.0) && (1.3..1.7).contains(&write);
-            if is_told { Ok(()) } else { Err(format!("node {id}: {files} {read} {write} {space}")) }
+            let is_reported = (files, read, space) == (1.0, 1.0, 1.0) && (1.3..1.7).contains(&write);
+            if is_reported { Ok(()) } else { Err(format!("node {id}: {files} {read} {write} {space}")) }
         })
         .await;
     }
@@ -129,8 +132,8 @@ async fn files_are_merged_by_themselves_and_on_demand_and_a_dead_node_is_named()
 
     cluster.kill(3);
     cluster.sees_alive(1, &[1, 2].into()).await;
-    let told = compaction(&cluster.door(1)).await;
-    assert_eq!((files(&told), told[2].error.as_str()), (vec![1, 1], "it is down or unreachable"));
+    let reported = compaction(&cluster.door(1)).await;
+    assert_eq!((files(&reported), reported[2].error.as_str()), (vec![1, 1], "it is down or unreachable"));
 }
 
 /// Six MiB at one MiB a second take a while, in which the metrics tell how far it is and what is left.

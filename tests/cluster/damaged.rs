@@ -114,9 +114,9 @@ async fn without_other_replicas_a_file_stays_out_of_use_until_it_is_put_back() {
     cluster.start_one(1).await;
     cluster.door(1).read(0, One).await.expect_err("its only copy is damaged");
     cluster.door(1).write(0, 0, All).await.unwrap();
-    let told = quarantined(&cluster, 1, 1).await;
-    assert_eq!((told.len(), told[0].table.as_str()), (1, "kv"), "{told:?}");
-    assert!(told[0].path.ends_with(path.file_name().unwrap().to_str().unwrap()), "{told:?}");
+    let reported = quarantined(&cluster, 1, 1).await;
+    assert_eq!((reported.len(), reported[0].table.as_str()), (1, "kv"), "{reported:?}");
+    assert!(reported[0].path.ends_with(path.file_name().unwrap().to_str().unwrap()), "{reported:?}");
     let health = get(cluster.node(1).place.http, "/healthz").await.unwrap();
     assert!(
         health.starts_with("HTTP/1.1 200") && health.contains("warning: ") && health.contains("app.kv"),
@@ -143,8 +143,8 @@ async fn a_table_is_emptied_that_has_lost_a_file() {
     cluster.start_one(1).await;
     cluster.door(1).apply("TRUNCATE app.kv").await.unwrap();
     until("the file is forgotten", async || match quarantined(&cluster, 1, 1).await {
-        told if told.is_empty() => Ok(()),
-        told => Err(format!("{told:?}")),
+        reported if reported.is_empty() => Ok(()),
+        reported => Err(format!("{reported:?}")),
     })
     .await;
     for key in 0..KEYS {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value as Json, json};
-use trefoil_backup::objects::layout::parse_piece;
+use trefoil_backup::objects::layout::parse_chunk;
 
 use crate::dev::Dev;
 use crate::dev_chaos::Site;
@@ -16,7 +16,7 @@ fn archived_nodes(site: &Site, region: &str) -> Vec<u32> {
     for cluster in entries(&site.directory.path().join(format!("dev/s3-{region}/backups"))) {
         for chunk in entries(&cluster.join("log")).flat_map(|log| entries(&log)) {
             let key = chunk.strip_prefix(&cluster).unwrap().to_str().unwrap();
-            nodes.extend(parse_piece(key).map(|(node, _)| node.0));
+            nodes.extend(parse_chunk(key).map(|(node, _)| node.0));
         }
     }
 

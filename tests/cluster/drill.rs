@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
-use trefoil_backup::objects::Piece;
+use trefoil_backup::objects::LogChunk;
 use trefoil_model::{Token, VnodeBits};
 use trefoil_proto::v1::Consistency::{All, Quorum};
 use trefoil_storage::commitlog::Logged;
@@ -39,14 +39,15 @@ fn chunks_without_canary(past: &Past) -> Vec<(PathBuf, Vec<u8>)> {
     let bits = VnodeBits::new(past.cluster.settings().vnodes.ilog2() as u8).unwrap();
     let rewrite = |path: PathBuf| {
         let key = format!("log/{}", path.to_str()?.rsplit_once("/log/")?.1);
-        let piece = Piece::decode(&key, &fs::read(&path).ok()?.into()).ok()?;
+        let chunk = LogChunk::decode(&key, &fs::read(&path).ok()?.into()).ok()?;
         let mut kept: Vec<Logged> = Vec::new();
         let keep = |logged: Logged| {
             kept.extend(Some(logged).filter(|logged| logged.record.token() != Token::of(&CANARY.to_be_bytes())));
             Ok(())
         };
-        piece.for_each(keep).unwrap();
-        (piece.head.records > kept.len() as u64).then(|| (path, Piece::new(piece.head, &kept, bits).encode().to_vec()))
+        chunk.for_each(keep).unwrap();
+        (chunk.head.records > kept.len() as u64)
+            .then(|| (path, LogChunk::new(chunk.head, &kept, bits).encode().to_vec()))
     };
     past.bucket.objects("/log/").into_iter().filter_map(rewrite).collect()
 }

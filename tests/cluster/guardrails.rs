@@ -267,8 +267,8 @@ async fn a_read_tells_its_cost_when_it_is_asked() {
         cluster.door(id).flush(id).await;
     }
     door.mutate(everywhere(mutate("p", vec![delete(3), blob(4, "a", 3)]))).await.unwrap();
-    let untold = door.read_page(slice("p", Vec::new())).await.unwrap();
-    assert_eq!(untold.cost, None);
+    let unreported = door.read_page(slice("p", Vec::new())).await.unwrap();
+    assert_eq!(unreported.cost, None);
     let traced = Some(Options { trace: true, ..options(All).unwrap() });
     let page = door.read_page(ReadRequest { options: traced, ..slice("p", Vec::new()) }).await.unwrap();
     let cost = page.cost.unwrap();

@@ -48,8 +48,8 @@ async fn hints_are(
     is_so: impl Fn(&TargetHints) -> bool,
 ) -> TargetHints {
     until(&format!("hints of {keeper} for {target}: {what}"), async || {
-        let told = hints(cluster, HintsAction::Unspecified, keeper, target).await?;
-        if is_so(&told) { Ok(told) } else { Err(format!("{told:?}")) }
+        let reported = hints(cluster, HintsAction::Unspecified, keeper, target).await?;
+        if is_so(&reported) { Ok(reported) } else { Err(format!("{reported:?}")) }
     })
     .await
 }

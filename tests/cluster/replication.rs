@@ -55,9 +55,9 @@ pub async fn flush_and_compact(door: &Door) {
 
 /// Bytes of the table's files on each node that answers.
 pub async fn file_bytes(door: &Door) -> Vec<u64> {
-    let told =
+    let reported =
         answer(ClusterClient::new(door.channel()).compaction(timed(CompactionRequest::default())).await).unwrap();
-    let whole = told.nodes.iter().filter(|node| node.error.is_empty());
+    let whole = reported.nodes.iter().filter(|node| node.error.is_empty());
     whole.map(|node| node.tables.iter().filter(|of| of.table == "kv").map(|of| of.bytes).sum()).collect()
 }
 
@@ -229,7 +229,7 @@ async fn equal_replicas_have_nothing_to_say() {
     for key in 0..100 {
         cluster.door(1).write(key, key, All).await.unwrap();
     }
-    let told = until("nothing new is told", async || {
+    let reported = until("nothing new is told", async || {
         let before = metrics(&cluster, "replication_vnodes_told_total").await;
         let reports = metric(&cluster, 1, "replication_reports_total").await;
         until("reports go on", async || match metric(&cluster, 1, "replication_reports_total").await {
@@ -258,7 +258,7 @@ async fn equal_replicas_have_nothing_to_say() {
         let size = (more_bytes[node] - bytes[node]) / (more[node] - reports[node]);
         assert!(size < 60.0, "{size} bytes for each report of node {}", node + 1);
     }
-    assert_eq!(metrics(&cluster, "replication_vnodes_told_total").await, told);
+    assert_eq!(metrics(&cluster, "replication_vnodes_told_total").await, reported);
     assert_eq!(metrics(&cluster, "replication_compared_bytes_total").await, [0.0; 3]);
     assert_eq!(metrics(&cluster, "replication_records_fetched_total").await, [0.0; 3]);
 }

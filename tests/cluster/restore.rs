@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
-use trefoil_backup::objects::{Part, Piece, layout};
+use trefoil_backup::objects::{LogChunk, Part, layout};
 use trefoil_client::Client;
 use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::{All, Quorum};
@@ -374,7 +374,7 @@ async fn a_flipped_bit_is_found_and_named_before_anything_serves() {
     past.live(200).await;
     let key = layout::part(Uuid::from_slice(&past.back_up().await.backup).unwrap(), NodeId(1));
     let part = Part::decode(&key, &past.bucket.object(&format!("{}/{key}", past.id)).unwrap()).unwrap();
-    let first_chunk = layout::piece(part.node, part.first_piece);
+    let first_chunk = layout::chunk(part.node, part.first_chunk);
     let log = format!("/{}", layout::log_of(part.node));
     let earlier = past.bucket.objects(&log);
     past.live(100).await;
@@ -414,7 +414,7 @@ async fn a_flipped_bit_is_found_and_named_before_anything_serves() {
                     assert_ne!(object, unplanned, "{warnings:?}");
 
                     let is_needed = is_log && {
-                        let chunk = Piece::decode(&format!("{}{name}", &log[1..]), &whole.into()).unwrap();
+                        let chunk = LogChunk::decode(&format!("{}{name}", &log[1..]), &whole.into()).unwrap();
                         chunk.head.stamps.is_some_and(|(lowest, _)| lowest.0 <= at)
                     };
                     let is_named = warnings.iter().any(|warning| warning.contains(&key));

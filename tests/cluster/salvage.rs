@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use trefoil_backup::objects::Piece;
+use trefoil_backup::objects::LogChunk;
 use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::restore_request::{What, When};
@@ -47,11 +47,11 @@ async fn batch(past: &mut Past, node: u32, number: i64, first_table: &str) -> i6
 }
 
 /// The log chunks in the bucket, with their files.
-fn chunks(bucket: &Bucket) -> Vec<(PathBuf, Piece)> {
+fn chunks(bucket: &Bucket) -> Vec<(PathBuf, LogChunk)> {
     let read = |path: PathBuf| {
         let name = path.to_str()?;
-        let piece = Piece::decode(&name[name.rfind("/log/")? + 1..], &std::fs::read(&path).ok()?.into()).ok()?;
-        Some((path, piece))
+        let chunk = LogChunk::decode(&name[name.rfind("/log/")? + 1..], &std::fs::read(&path).ok()?.into()).ok()?;
+        Some((path, chunk))
     };
     bucket.objects("/log/").into_iter().filter_map(read).collect()
 }
@@ -64,8 +64,8 @@ pub async fn write_archived(past: &mut Past, key: i64, value: i64) -> (i64, Vec<
     past.model.insert(key, value);
     let files = until("both nodes archive it", async || {
         let mut all = chunks(&past.bucket);
-        all.retain(|(_, piece)| piece.head.stamps.is_some_and(|(_, highest)| highest.0 >= stamp));
-        let file = |node| all.iter().find(|(_, piece)| piece.head.node == NodeId(node)).map(|(file, _)| file.clone());
+        all.retain(|(_, chunk)| chunk.head.stamps.is_some_and(|(_, highest)| highest.0 >= stamp));
+        let file = |node| all.iter().find(|(_, chunk)| chunk.head.node == NodeId(node)).map(|(file, _)| file.clone());
         [1, 2].into_iter().map(file).collect::<Option<Vec<PathBuf>>>().ok_or("one has not yet")
     })
     .await;
@@ -123,8 +123,8 @@ pub async fn measure_recovery_point(past: &Past, start_us: i64) {
 /// Exports the table as of every archived timestamp, and restores it to just before the last part of a batch.
 async fn restore_between_parts(past: &Past, backup: Uuid, acknowledged: [i64; 2]) {
     let mut stamps = BTreeSet::new();
-    for (_, piece) in chunks(&past.bucket) {
-        let read = piece.for_each(|logged| {
+    for (_, chunk) in chunks(&past.bucket) {
+        let read = chunk.for_each(|logged| {
             stamps.insert(logged.record.stamp().0);
             Ok(())
         });

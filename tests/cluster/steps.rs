@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_backup::objects::{Index, Manifest, Part, Piece, layout};
+use trefoil_backup::objects::{Index, LogChunk, Manifest, Part, layout};
 use trefoil_client::Client;
 use trefoil_proto::v1::backup_client::BackupClient;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -65,9 +65,9 @@ fn check(past: &Past) {
             let part = Part::decode(&key, &object(&key)).unwrap();
             part.files.iter().for_each(|file| assert_eq!(object(&file.key()).len() as u64, file.meta.bytes));
         }
-        for listed in &manifest.pieces {
-            let key = layout::piece(listed.node, listed.number);
-            Piece::decode(&key, &object(&key)).unwrap();
+        for listed in &manifest.chunks {
+            let key = layout::chunk(listed.node, listed.number);
+            LogChunk::decode(&key, &object(&key)).unwrap();
         }
     }
 }

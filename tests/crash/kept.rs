@@ -14,7 +14,7 @@ pub fn read(vfs: &MemoryVfs, snapshot: &Snapshot) -> Data {
         let path = directory.join(file_name(file.id));
         let sstable = Arc::new(Sstable::open(vfs, &path, Arc::new(BlockCache::new(0))).unwrap());
         sstable.verify(&file.hash).unwrap();
-        sstable.read_through().unwrap()
+        sstable.scan_sequentially().unwrap()
     };
     let mut data = Data::new();
     for table in &snapshot.tables {

@@ -16,7 +16,7 @@ use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity,
-    KeyspaceId, Liveness, LivenessKind, Mutation, MutationName, NodeId, Order, PageEnd, PartitionKey, ReadCommand,
+    KeyspaceId, Liveness, LivenessKind, Mutation, MutationId, NodeId, Order, PageEnd, PartitionKey, ReadCommand,
     Result, Row, Stamp, TableId, Target, Timestamp, TokenRange, Type, VnodeBits,
 };
 use trefoil_storage::compaction::Unpaced;
@@ -86,7 +86,7 @@ impl Write {
             row.cells = vec![(ColumnId(1), Cell { timestamp, kind: CellKind::Live(value.into()) })];
         }
         let mutation = Mutation { rows: vec![(key, row)], ..Mutation::new(table, partition) };
-        let name = MutationName { origin: NodeId(1), incarnation: 1, sequence: number };
+        let name = MutationId { origin: NodeId(1), incarnation: 1, sequence: number };
         CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), Stamp(number as i64), &mutation)
     }
 

@@ -9,11 +9,11 @@ use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
-    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
+    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation, MutationId,
+    NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
 };
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
@@ -70,7 +70,7 @@ fn write(store: &Store) {
     let row = Row { cells: vec![(ColumnId(2), cell)], ..Row::default() };
     let key = ClusteringKey::encode(&[], &[]).unwrap();
     let mutation = Mutation { rows: vec![(key, row)], ..Mutation::new(TABLE, partition()) };
-    let name = MutationName { origin: NodeId(2), incarnation: 1, sequence: 1 };
+    let name = MutationId { origin: NodeId(2), incarnation: 1, sequence: 1 };
     let record = CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, Stamp(1), &mutation);
     let mut ends = Vec::new();
     store.append(std::slice::from_ref(&record), &mut ends).unwrap();
@@ -93,17 +93,17 @@ pub fn manifest() -> Vec<u8> {
     let vfs = MemoryVfs::new();
     let store = open(&vfs);
     let slice = (KEYSPACE, IDENTITY.vnode_bits.vnode(partition().token()));
-    let mut floors = Floors::default();
-    floors.raise(NodeId(2), 1);
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(2), 1);
     write(&store);
     damage(&vfs, &store);
     store
         .replication_state()
-        .save_reconciled(&[(slice, Reconciled { through: Stamp(1), floors: floors.clone() })])
+        .save_reconciled(&[(slice, Reconciled { through: Stamp(1), watermarks: watermarks.clone() })])
         .unwrap();
     store.purge_rules().raise_purged_through(&[(slice.0, slice.1, Stamp(1))]).unwrap();
     store.ownership().withdraw(&BTreeMap::from([(slice, 1)])).unwrap();
-    store.ownership().rebuilt(slice, &Told::new(ReceivedSet::default(), floors), Stamp(2)).unwrap();
+    store.ownership().rebuilt(slice, &ReportedState::new(ReceivedSet::default(), watermarks), Stamp(2)).unwrap();
     store.ownership().release(&[slice].into()).unwrap();
     store.ownership().acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
     store.table_lifecycle().set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();

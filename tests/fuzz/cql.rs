@@ -10,7 +10,7 @@ use trefoil_cql::syntax::{self, Expr, Parsed};
 use trefoil_cql::term::{Binder, Context};
 use trefoil_cql::{json, select};
 use trefoil_meta::cql::{Script, Settings};
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Level, Member, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::value::validate;
 use trefoil_model::{Table, TableId, Type, VnodeBits};
@@ -74,8 +74,8 @@ const FRAMINGS: [Framing; 5] = [
 static CLUSTER: LazyLock<Arc<ClusterState>> = LazyLock::new(|| {
     let zone = Zone { region: "local".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
-    let birth = Birth { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits: VnodeBits::DEFAULT, members };
-    let empty = birth_at(&birth, Level::NEWEST).expect("a cluster");
+    let birth = BootstrapRecord { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits: VnodeBits::DEFAULT, members };
+    let empty = initial_state(&birth, Level::NEWEST).expect("a cluster");
     let text = format!("CREATE KEYSPACE ks WITH replication = {{'local': 1}}; {SCHEMA}");
     let script = Script::parse(&text, &Settings::default());
     trefoil_cluster::ddl::dry_run(&script, &empty, &Default::default(), || TABLE, |_, _| Ok(())).state.into()

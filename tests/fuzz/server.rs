@@ -9,13 +9,13 @@ use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 use trefoil_server::metadata_log::foreign;
 use trefoil_server::replication::{HeardClocks, wanted as names};
-use trefoil_server::{CeilingFile, Order, introduction_again};
+use trefoil_server::{ClockBoundFile, Order, introduction_again};
 
 use super::{bytes, files, framed};
 
 pub fn clock_ceiling(data: &[u8]) {
     for file in [data, &framed(b"TRFLCLK1", 1, data)] {
-        let _ = CeilingFile::new(files(&[("/node/clock", file)]), Path::new("/node")).read();
+        let _ = ClockBoundFile::new(files(&[("/node/clock", file)]), Path::new("/node")).read();
     }
 }
 
@@ -50,7 +50,7 @@ pub fn restore_order(data: &[u8]) {
 }
 
 pub fn peer_answer(data: &[u8]) {
-    let _ = v1::Greeted::decode(data).map(replication::greeted);
+    let _ = v1::Greeted::decode(data).map(replication::handshake_reply);
     let _ = v1::FoundSet::decode(data).map(replication::found);
 }
 

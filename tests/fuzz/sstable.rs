@@ -25,7 +25,7 @@ static PAGED: LazyLock<(Vec<u8>, Range<usize>)> = LazyLock::new(|| {
         block_bytes: 1,
     };
     let mut builder = Builder::create(&*vfs, options, Paging::TINY).expect("a new file");
-    let mut fragments = source.read_through().expect("a stream");
+    let mut fragments = source.scan_sequentially().expect("a stream");
     while let Some(fragment) = fragments.next().expect("intact") {
         builder.add(&fragment).expect("in order");
     }
@@ -55,7 +55,7 @@ pub fn sstable(data: &[u8]) {
         let stream = file.partition(&key, &[Slice::all()], &[], direction, Access::Disk, &mut cost);
         let _ = stream.map(|stream| stream.map(|stream| read(stream.fragments)));
     }
-    let _ = file.read_through().map(read);
+    let _ = file.scan_sequentially().map(read);
 }
 
 const HEADER_BYTES: usize = 32;

@@ -29,7 +29,7 @@ use trefoil_proto::{convert, v1};
 use trefoil_storage::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::report::Report;
-use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::received::reported_state::Reconciled;
 use trefoil_storage::snapshot;
 use trefoil_storage::store::Stopped;
 use trefoil_storage::vfs::Vfs;
@@ -128,15 +128,15 @@ pub const TARGETS: &[Decoder] = &[
     ("backup_object", &[
         "src/backup/objects/objects/object.rs", "src/backup/objects/objects/part.rs",
         "src/backup/objects/objects/sections.rs", "src/backup/objects/objects/sharing.rs",
-        "src/backup/objects/objects/piece.rs", "src/backup/objects/objects/batch_checkpoint.rs",
+        "src/backup/objects/objects/log_chunk.rs", "src/backup/objects/objects/batch_checkpoint.rs",
         "src/backup/objects/objects/manifest.rs", "src/backup/objects/objects/index.rs",
-        "src/backup/objects/objects/intent.rs", "src/backup/objects/objects/condemned.rs",
+        "src/backup/objects/objects/intent.rs", "src/backup/objects/objects/deletion_list.rs",
         "src/backup/objects/objects/origin.rs", "src/backup/objects/layout.rs",
         "src/backup/objects/objects/maintenance.rs", "src/backup/objects/writer.rs",
         "src/s3/repository/buckets/list.rs",
     ], backup_object),
     ("received_set", &["src/storage/received/mod.rs"], received_set),
-    ("report", &["src/storage/received/report.rs", "src/storage/received/told.rs"], report),
+    ("report", &["src/storage/received/report.rs", "src/storage/received/reported_state.rs"], report),
     ("metadata_entry", &[
         "src/meta/metadata/entry.rs", "src/meta/metadata/encoding/parts.rs", "src/model/codec/types.rs",
         "src/backup/restore/adapter.rs",
@@ -236,7 +236,7 @@ pub fn sample(hex: &str) -> Vec<u8> {
 
 static MANIFEST: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/manifest.hex")));
 static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/snapshot.hex")));
-static PIECE: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/backup-piece.hex")));
+static LOG_CHUNK: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/backup-piece.hex")));
 static IDENTITY: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/identity.hex")));
 
 /// The tables of the kept cluster state.
@@ -440,8 +440,8 @@ pub fn snapshot(data: &[u8]) {
 /// Bytes of a bucket as every kind of object, as the head of one under a right hash, and as the records of a piece.
 pub fn backup_object(data: &[u8]) {
     let heads = (1..=8).map(|kind| sealed(1, kind, data, None)).chain([sealed(2, 8, data, None)]);
-    let piece_head = &PIECE[37..37 + usize::from(PIECE[29])];
-    let bodies = [1, 3, 4].map(|version| sealed(version, 2, piece_head, Some(data)));
+    let chunk_head = &LOG_CHUNK[37..37 + usize::from(LOG_CHUNK[29])];
+    let bodies = [1, 3, 4].map(|version| sealed(version, 2, chunk_head, Some(data)));
     for object in heads.chain([bytes(data), sealed(2, 1, data, None), sealed(5, 2, data, None)]).chain(bodies) {
         read_backup_object(&object);
     }
@@ -452,19 +452,19 @@ pub fn backup_object(data: &[u8]) {
 
 fn read_backup_object(object: &Bytes) {
     let backup = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00b1);
-    let piece = layout::piece(NodeId(3), 41);
+    let chunk = layout::chunk(NodeId(3), 41);
     let _ = objects::Part::decode(&layout::part(backup, NodeId(3)), object);
-    let _ = objects::PieceHead::read(&piece, object);
-    if let Ok(piece) = objects::Piece::decode(&piece, object) {
-        let _ = piece.for_each(|logged| logged.record.mutation()?.check().map(drop));
-        let _ = piece.checkpoint();
+    let _ = objects::LogChunkHead::read(&chunk, object);
+    if let Ok(chunk) = objects::LogChunk::decode(&chunk, object) {
+        let _ = chunk.for_each(|logged| logged.record.mutation()?.check().map(drop));
+        let _ = chunk.checkpoint();
     }
     let _ = objects::Manifest::decode(&layout::backup(backup), object);
     if let Ok(index) = objects::Index::decode(object) {
         assert_eq!(index.encode(), object);
     }
     let _ = objects::Intent::decode(&layout::intent(backup), object);
-    let _ = objects::Condemned::decode(&layout::condemned(Uuid::from_u128(7)), object);
+    let _ = objects::DeletionList::decode(&layout::deletion_list(Uuid::from_u128(7)), object);
     let _ = objects::Lease::decode(object);
     let _ = objects::Hold::decode(&layout::hold(Uuid::from_u128(8)), object);
     let _ = objects::objects::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
@@ -563,8 +563,8 @@ pub fn cql_text(data: &[u8]) {
         let zone = trefoil_meta::ring::Zone { region: "local".into(), name: "a".into() };
         let members = vec![metadata::Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
         let vnode_bits = VnodeBits::new(2).expect("few");
-        let birth = metadata::Birth { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits, members };
-        metadata::birth_at(&birth, metadata::Level::NEWEST).expect("a cluster")
+        let birth = metadata::BootstrapRecord { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits, members };
+        metadata::initial_state(&birth, metadata::Level::NEWEST).expect("a cluster")
     });
     let text = String::from_utf8_lossy(data);
     let _ = cql::parse(&text);

@@ -1,7 +1,7 @@
 //! The entry that records a node's new addresses, and the state after it.
 
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, NodeAddresses, Reason, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
@@ -18,7 +18,7 @@ fn born(level: Level) -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let (vnode_bits, members) = (VnodeBits::new(1).expect("a valid number"), vec![member("a"), member("b")]);
-    birth_at(&Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level)
+    initial_state(&BootstrapRecord { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level)
         .expect("valid members")
 }
 

@@ -8,12 +8,12 @@ use trefoil_backup::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchE
 use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use trefoil_backup::objects::writer::WriterRecord;
 use trefoil_backup::objects::{
-    Absent, Condemned, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Phase,
-    Piece, PieceHead, Scope, StateAt, StoredFile,
+    Absent, DeletionList, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedChunk, ListedPart, LogChunk,
+    LogChunkHead, Manifest, Part, Phase, Scope, StateAt, StoredFile,
 };
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    ClusteringKey, ColumnId, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Token, Type,
+    ClusteringKey, ColumnId, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp, TableId, Token, Type,
     Vnode, VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
@@ -29,8 +29,8 @@ const BACKUP: Uuid = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00b1);
 const TABLE: TableId = TableId(Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_0001));
 const NEW_YEAR: Stamp = Stamp(1_767_225_600_000_000);
 
-fn name(sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(2), incarnation: NEW_YEAR.0 as u64, sequence }
+fn name(sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(2), incarnation: NEW_YEAR.0 as u64, sequence }
 }
 
 fn after(micros: i64) -> Stamp {
@@ -63,7 +63,7 @@ pub fn part() -> Part {
         vnode_bits: VnodeBits::new(4).expect("few"),
         made_at: after(60_000_000),
         position: Position { segment: 12, offset: 4_711 },
-        first_piece: 40,
+        first_chunk: 40,
         highest: after(9),
         tables: vec![TableInfo { id: TABLE, keyspace: KeyspaceId(1), label, columns: vec![(ColumnId(1), Type::Text)] }],
         files: vec![file(1, None), file(2, Some(0x0102_0304))],
@@ -73,7 +73,7 @@ pub fn part() -> Part {
     }
 }
 
-fn piece() -> Piece {
+fn chunk() -> LogChunk {
     let records: Vec<Logged> = (1..=3)
         .map(|sequence| {
             let mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::from_static(b"EWR")));
@@ -85,20 +85,20 @@ fn piece() -> Piece {
             }
         })
         .collect();
-    let head = PieceHead {
+    let head = LogChunkHead {
         cluster: CLUSTER,
         node: NodeId(3),
         number: 41,
         from: Position { segment: 12, offset: 4_711 },
         to: Position { segment: 13, offset: 128 },
-        told: after(5),
+        reported: after(5),
         made_at: after(60_000_005),
         records: 0,
         stamps: None,
         names: ReceivedSets::new(),
         states: vec![StateAt { applied_at: after(2), state: Bytes::from_static(b"a state") }],
     };
-    Piece::new(head, &records, VnodeBits::new(4).expect("few"))
+    LogChunk::new(head, &records, VnodeBits::new(4).expect("few"))
 }
 
 fn manifest() -> Manifest {
@@ -113,7 +113,7 @@ fn manifest() -> Manifest {
         cut: after(10),
         state: Bytes::from_static(b"a state"),
         parts: vec![ListedPart { node: NodeId(3), object, files: 2, file_bytes: 140_000 }],
-        pieces: vec![ListedPiece { node: NodeId(3), number: 40, object }],
+        chunks: vec![ListedChunk { node: NodeId(3), number: 40, object }],
         absent: vec![Absent { node: NodeId(4), reason: "it does not answer".to_owned() }],
     }
 }
@@ -140,7 +140,7 @@ fn objects_of_a_backup_are_kept() {
     assert_eq!(Part::decode(&part().key(), &part_kept).expect("a part"), part());
     let manifest_kept = golden("backup-manifest", &manifest().encode());
     assert_eq!(Manifest::decode(&manifest().key(), &manifest_kept).expect("a manifest"), manifest());
-    let all = Manifest { scope: Scope::All, parts: vec![], pieces: vec![], absent: vec![], ..manifest() };
+    let all = Manifest { scope: Scope::All, parts: vec![], chunks: vec![], absent: vec![], ..manifest() };
     assert_eq!(Manifest::decode(&all.key(), &golden("backup-manifest-empty", &all.encode())).expect("one"), all);
     let index = Index { cluster: CLUSTER, entries: vec![IndexEntry::of(&manifest())] };
     assert_eq!(Index::decode(&golden("backup-index", &index.encode())).expect("an index"), index);
@@ -179,9 +179,9 @@ fn the_id_of_a_checkpoint_is_kept() {
 #[test]
 fn a_piece_of_a_log_is_kept() {
     let bytes = kept("backup-piece-2", &[]);
-    let found = Piece::decode(&piece().head.key(), &bytes).expect("a piece");
-    assert_eq!(found.head, piece().head);
-    assert_eq!(records(&found), records(&piece()));
+    let found = LogChunk::decode(&chunk().head.key(), &bytes).expect("a piece");
+    assert_eq!(found.head, chunk().head);
+    assert_eq!(records(&found), records(&chunk()));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
     };
     let logged: Vec<Logged> = (1..=100).map(logged).collect();
     let bits = VnodeBits::new(4).expect("few");
-    let new = Piece::new(piece().head, &logged, bits);
+    let new = LogChunk::new(chunk().head, &logged, bits);
 
     let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
     for (sample, written, expected) in [
@@ -203,7 +203,7 @@ fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
     ] {
         for bytes in [written.encode(), kept(sample, &written.encode())] {
             assert_eq!(bytes[8], 4);
-            let found = Piece::decode(&new.head.key(), &bytes).expect("a piece");
+            let found = LogChunk::decode(&new.head.key(), &bytes).expect("a piece");
             assert_eq!((&found.head, &records(&found)), (&new.head, &logged));
             assert_eq!(found.checkpoint().expect("intact"), expected);
         }
@@ -214,13 +214,13 @@ fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
 fn a_piece_with_a_checkpoint_of_batches_is_kept_and_its_damage_is_detected() {
     let clustering = ClusteringKey::from_bytes(Bytes::from_static(&[0x38])).expect("a key");
     let entry = BatchEntry { table: TABLE, clustering, stamp: after(1), value: Bytes::from_static(b"parts") };
-    let (checkpoint, key) = (BatchCheckpoint { valid_from: after(7), entries: vec![entry] }, piece().head.key());
+    let (checkpoint, key) = (BatchCheckpoint { valid_from: after(7), entries: vec![entry] }, chunk().head.key());
     let bytes = kept("v3/backup-piece-3", &[]);
-    let found = Piece::decode(&key, &bytes).expect("a piece");
-    assert_eq!((&found.head, records(&found)), (&piece().head, records(&piece())));
+    let found = LogChunk::decode(&key, &bytes).expect("a piece");
+    assert_eq!((&found.head, records(&found)), (&chunk().head, records(&chunk())));
     assert_eq!(found.checkpoint().expect("intact"), Some(checkpoint));
-    assert_eq!(piece().checkpoint().expect("intact"), None);
-    let read = |bytes: Bytes| Piece::decode(&key, &bytes).and_then(|piece| piece.for_each(|_| Ok(())));
+    assert_eq!(chunk().checkpoint().expect("intact"), None);
+    let read = |bytes: Bytes| LogChunk::decode(&key, &bytes).and_then(|chunk| chunk.for_each(|_| Ok(())));
     for at in 0..bytes.len() {
         let mut flipped = bytes.to_vec();
         flipped[at] ^= 1;
@@ -236,25 +236,26 @@ fn a_piece_with_deltas_of_states_is_kept_and_its_damage_is_detected() {
     };
     let short = StateAt { applied_at: after(0), state: Bytes::from_static(b"a state") };
     let states = [short].into_iter().chain((200..210).map(state)).collect();
-    let old = Piece::new(PieceHead { states, ..piece().head }, &records(&piece()), VnodeBits::new(4).expect("few"));
+    let old =
+        LogChunk::new(LogChunkHead { states, ..chunk().head }, &records(&chunk()), VnodeBits::new(4).expect("few"));
     let key = old.head.key();
     let new = old.clone().with_state_deltas().encode();
     assert!(new.len() < old.encode().len() / 20, "{} of {}", new.len(), old.encode().len());
-    assert_eq!(piece().with_state_deltas(), piece(), "small states stay as they are");
+    assert_eq!(chunk().with_state_deltas(), chunk(), "small states stay as they are");
 
     let checkpoint = BatchCheckpoint { valid_from: after(7), entries: Vec::new() };
     let with_checkpoint = old.clone().with_checkpoint(&checkpoint).with_state_deltas().encode();
     // The sample's records are in lz4 blocks, so only its head is written anew.
     let sample = kept("v7/backup-piece-5", &[]);
-    assert_eq!(Piece::decode(&key, &sample).expect("a piece").encode(), sample);
+    assert_eq!(LogChunk::decode(&key, &sample).expect("a piece").encode(), sample);
     for (bytes, expected) in [(&sample, None), (&new, None), (&with_checkpoint, Some(checkpoint))] {
         assert_eq!(bytes[8], 5);
-        let found = Piece::decode(&key, bytes).expect("a piece");
+        let found = LogChunk::decode(&key, bytes).expect("a piece");
         assert!(found.head == old.head && records(&found) == records(&old));
         assert_eq!(found.checkpoint().expect("intact"), expected);
     }
 
-    let read = |bytes: Bytes| Piece::decode(&key, &bytes).and_then(|piece| piece.for_each(|_| Ok(())));
+    let read = |bytes: Bytes| LogChunk::decode(&key, &bytes).and_then(|chunk| chunk.for_each(|_| Ok(())));
     for at in 0..sample.len() {
         let mut flipped = sample.to_vec();
         flipped[at] ^= 1;
@@ -266,15 +267,15 @@ fn a_piece_with_deltas_of_states_is_kept_and_its_damage_is_detected() {
 #[test]
 fn a_piece_of_the_first_version_is_readable() {
     let bytes = kept("backup-piece", &[]);
-    let found = Piece::decode(&piece().head.key(), &bytes).expect("a piece");
-    assert_eq!(found.head, piece().head);
-    let expected = records(&piece()).into_iter().map(|logged| Logged { end: found.head.to, ..logged });
+    let found = LogChunk::decode(&chunk().head.key(), &bytes).expect("a piece");
+    assert_eq!(found.head, chunk().head);
+    let expected = records(&chunk()).into_iter().map(|logged| Logged { end: found.head.to, ..logged });
     assert_eq!(records(&found), expected.collect::<Vec<_>>());
 }
 
-fn records(piece: &Piece) -> Vec<Logged> {
+fn records(chunk: &LogChunk) -> Vec<Logged> {
     let mut all = Vec::new();
-    let taken = piece.for_each(|logged| {
+    let taken = chunk.for_each(|logged| {
         all.push(logged);
         Ok(())
     });
@@ -284,10 +285,10 @@ fn records(piece: &Piece) -> Vec<Logged> {
 
 #[test]
 fn what_prune_writes_is_kept() {
-    let keys = BTreeSet::from([part().key(), piece().head.key(), part().files[1].key()]);
-    let condemned = Condemned { cluster: CLUSTER, prune: Uuid::from_u128(7), published_at: NEW_YEAR, keys };
-    let bytes = golden("backup-condemned", &condemned.encode());
-    assert_eq!(Condemned::decode(&condemned.key(), &bytes).expect("a list"), condemned);
+    let keys = BTreeSet::from([part().key(), chunk().head.key(), part().files[1].key()]);
+    let deletion_list = DeletionList { cluster: CLUSTER, prune: Uuid::from_u128(7), published_at: NEW_YEAR, keys };
+    let bytes = golden("backup-condemned", &deletion_list.encode());
+    assert_eq!(DeletionList::decode(&deletion_list.key(), &bytes).expect("a list"), deletion_list);
     let lease = Lease { cluster: CLUSTER, holder: Uuid::from_u128(7), until: after(1) };
     assert_eq!(Lease::decode(&golden("backup-lease", &lease.encode())).expect("a lease"), lease);
     let hold = Hold { cluster: CLUSTER, restore: Uuid::from_u128(8), backup: BACKUP, until: after(2) };

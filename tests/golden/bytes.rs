@@ -11,7 +11,7 @@ use trefoil_model::codec::{EncodedRow, Record, RecordKind};
 use trefoil_model::reconcile::merge_cells;
 use trefoil_model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Complex, Counter, Deletion, Fragment, KeyspaceId, Liveness,
-    LivenessKind, Mutation, MutationName, NodeId, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row,
+    LivenessKind, Mutation, MutationId, NodeId, PagePosition, PartitionHeader, PartitionKey, RangeDeletion, Row,
     RowPosition, Shard, Stamp, Stream, TableId, Timestamp,
 };
 use uuid::Uuid;
@@ -225,7 +225,7 @@ fn mutations_are_kept() {
 
 #[test]
 fn records_are_kept() {
-    let name = MutationName { origin: NodeId(2), incarnation: NEW_YEAR.0 as u64, sequence: 77 };
+    let name = MutationId { origin: NodeId(2), incarnation: NEW_YEAR.0 as u64, sequence: 77 };
     let nameless = RecordKind::Nameless { composer: NodeId(3), known_through: Stamp(NEW_YEAR.0 - 1) };
     for (file, kind) in [("record-named", RecordKind::Named(name)), ("record-nameless", nameless)] {
         let record = Record::encode(kind, KeyspaceId(5), Stamp(NEW_YEAR.0), &mutation_of_one_row());

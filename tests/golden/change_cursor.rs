@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trefoil_cluster::feed::cursor::{Cursor, Progress, ResetReason, Stage, StreamId, View};
 use trefoil_meta::metadata::{Epoch, Resets};
-use trefoil_model::{MutationName, NodeId, Stamp, TableId, Vnode};
+use trefoil_model::{MutationId, NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use uuid::Uuid;
 
 use crate::kept::golden;
@@ -15,17 +15,17 @@ use crate::kept::golden;
 fn progress(vnode: u32, stage: Stage) -> Progress {
     let mut set = ReceivedSet::default();
     for (origin, sequence) in [(1, 1), (1, 2), (1, 300), (2, 1)] {
-        set.add(MutationName { origin: NodeId(origin), incarnation: 1_700, sequence });
+        set.add(MutationId { origin: NodeId(origin), incarnation: 1_700, sequence });
     }
-    let mut floors = Floors::default();
-    floors.raise(NodeId(1), 1_700);
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(1), 1_700);
 
     let mut progress = Progress {
         stage,
         resets: Resets::default(),
         through: Stamp(1_700_000_060_000_000 + i64::from(vnode)),
         settled: Stamp(1_700_000_000_000_000 - i64::from(vnode)),
-        told: Told::new(set, floors),
+        reported: ReportedState::new(set, watermarks),
     };
     progress.resets.loaded = 1;
     progress.resets.column_dropped = 2;

@@ -7,11 +7,11 @@ use trefoil_cluster::feed::pull::{Change, Mark, Pull, Pulled, Rest, VnodeChanges
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Deletion, Direction, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, ReadCommand, Stamp,
-    TableId, Target, Timestamp, TokenRange, Vnode, VnodeBits,
+    Deletion, Direction, Identity, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, ReadCommand, Stamp, TableId,
+    Target, Timestamp, TokenRange, Vnode, VnodeBits,
 };
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::kept::golden;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(3);
-const ID: MutationName = MutationName { origin: NodeId(2), incarnation: 1_700, sequence: 5 };
+const ID: MutationId = MutationId { origin: NodeId(2), incarnation: 1_700, sequence: 5 };
 
 #[test]
 fn a_change_row_keeps_its_bytes() {
@@ -88,23 +88,23 @@ fn page_of(kind: RecordKind) -> Bytes {
 fn pulls_keep_their_bytes() {
     let mut set = ReceivedSet::default();
     set.add(ID);
-    let mut floors = Floors::default();
-    floors.raise(ID.origin, 1_600);
-    let told = Told::new(set, floors);
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(ID.origin, 1_600);
+    let reported = ReportedState::new(set, watermarks);
     let epoch = Epoch { generation: 1, index: 7 };
     let mark = Mark { incarnation: 1_800, count: 9 };
 
-    let vnodes = vec![VnodePull { vnode: Vnode(4), placement: 2, told: told.clone(), settled: Stamp(1_900) }];
+    let vnodes = vec![VnodePull { vnode: Vnode(4), placement: 2, reported: reported.clone(), settled: Stamp(1_900) }];
     let log = TableId::change_log(KEYSPACE, 1);
     let pull = Pull { epoch, log, sets_only: false, bytes_max: 1 << 20, since: Some(mark), vnodes, notes: [].into() };
     assert_eq!(Pull::decode(golden("v4/change-pull", &pull.encode())).expect("valid"), pull);
 
-    let note = MutationName { origin: NodeId(u32::MAX), incarnation: 1_850, sequence: 3 };
+    let note = MutationId { origin: NodeId(u32::MAX), incarnation: 1_850, sequence: 3 };
     let pull = Pull { notes: [(Vnode(4), note)].into(), ..pull };
     assert_eq!(Pull::decode(golden("v5/change-pull-notes", &pull.encode())).expect("valid"), pull);
 
     let change = Change { id: ID, stamp: Stamp(2_000), mutation: Bytes::from_static(b"mutation") };
-    let found = |changes, rest| VnodeChanges { changes, told: told.clone(), rest, reconciled: Stamp(1_950) };
+    let found = |changes, rest| VnodeChanges { changes, reported: reported.clone(), rest, reconciled: Stamp(1_950) };
     let vnodes = vec![
         (Vnode(4), Ok(found(vec![change], Rest::From { stamp: Stamp(2_001) }))),
         (Vnode(5), Ok(found(Vec::new(), Rest::Nothing))),

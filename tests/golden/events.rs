@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil_meta::events::{Event, Journal, Topic, changes};
-use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{Stamp, VnodeBits};
 
@@ -12,8 +12,9 @@ use crate::kept::golden;
 fn the_event_log_keeps_its_bytes_and_damage_is_found() {
     let zone = Zone { region: "r".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
-    let cluster = Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
-    let before = birth_at(&cluster, Level::ONE).expect("valid");
+    let cluster =
+        BootstrapRecord { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
+    let before = initial_state(&cluster, Level::ONE).expect("valid");
     let (after, _) = apply(&before, Epoch { generation: 0, index: 7 }, &Entry::LevelRaised(Level::TWO));
     let command = Event::new(Stamp(1_000), Topic::Command, "Upgrade/Finish", "role ops at 10.0.0.1");
     let journal: Journal = changes(&before, &after, Stamp(2_000)).into_iter().chain([command]).collect();

@@ -9,7 +9,7 @@ use trefoil_backup::objects::Part;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
-    IndexKind, IndexTarget, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId,
+    IndexKind, IndexTarget, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Row, Stamp, Table, TableId,
     TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil_storage::index::{Analyzer, NominateCommand, Predicate, Test};
@@ -80,7 +80,7 @@ fn write(store: &Store, number: u8, value: Bytes) {
     let key = ClusteringKey::encode(&[], &[]).expect("a key without components");
     let rows = vec![(key, Row { cells: vec![(COLUMN, cell)], ..Row::default() })];
     let mutation = Mutation { rows, ..Mutation::new(TABLE, PartitionKey::from_bytes(vec![number].into())) };
-    let name = MutationName { origin: NodeId(2), incarnation: 1, sequence: number.into() };
+    let name = MutationId { origin: NodeId(2), incarnation: 1, sequence: number.into() };
     let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(3), Stamp(1), &mutation);
     let mut ends = Vec::new();
     store.append(std::slice::from_ref(&record), &mut ends).expect("appended");

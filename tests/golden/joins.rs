@@ -1,8 +1,8 @@
 //! Join tokens, the entries that create and use them, and the state after those.
 
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level, Member,
-    PinnedAuthority, Reason, TokenRecord, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Level,
+    Member, PinnedAuthority, Reason, TokenRecord, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, Stamp, VnodeBits};
@@ -19,7 +19,8 @@ fn member(zone: &str) -> Member {
 
 fn after(level: Level, entries: &[Entry]) -> ClusterState {
     let (vnode_bits, members) = (VnodeBits::new(1).expect("a valid number"), vec![member("a")]);
-    let born = birth_at(&Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level);
+    let born =
+        initial_state(&BootstrapRecord { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level);
     entries.iter().fold(born.expect("valid members"), |state, entry| apply(&state, EPOCH, entry).0)
 }
 

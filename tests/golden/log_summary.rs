@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use trefoil_backup::objects::objects::log_summary::{LogSummary, SummaryKey};
-use trefoil_backup::objects::{Listed, PieceHead, StateAt};
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_backup::objects::{Listed, LogChunkHead, StateAt};
+use trefoil_model::{KeyspaceId, MutationId, NodeId, Stamp, Vnode};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 use uuid::Uuid;
@@ -12,14 +12,14 @@ use crate::kept::golden;
 
 const AT: i64 = 1_700_000_000_000_000;
 
-fn empty(number: u64) -> PieceHead {
-    PieceHead {
+fn empty(number: u64) -> LogChunkHead {
+    LogChunkHead {
         cluster: Uuid::from_u128(0xc1),
         node: NodeId(3),
         number,
         from: Position { segment: 2, offset: 100 * number },
         to: Position { segment: 2, offset: 100 * number + 100 },
-        told: Stamp(AT + number as i64),
+        reported: Stamp(AT + number as i64),
         made_at: Stamp(AT + 1_000),
         records: 0,
         stamps: None,
@@ -30,8 +30,8 @@ fn empty(number: u64) -> PieceHead {
 
 #[test]
 fn an_empty_chunk_and_one_with_writes_and_metadata() {
-    let mut full = PieceHead { records: 1, stamps: Some((Stamp(AT), Stamp(AT + 5))), ..empty(42) };
-    let name = MutationName { origin: NodeId(1), incarnation: AT as u64, sequence: 7 };
+    let mut full = LogChunkHead { records: 1, stamps: Some((Stamp(AT), Stamp(AT + 5))), ..empty(42) };
+    let name = MutationId { origin: NodeId(1), incarnation: AT as u64, sequence: 7 };
     full.names.entry((KeyspaceId(2), Vnode(9))).or_default().add(name);
     full.states.push(StateAt { applied_at: Stamp(AT), state: Bytes::from_static(b"state") });
 

@@ -1,26 +1,26 @@
 //! What replicas tell each other about who has what.
 
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_model::{KeyspaceId, MutationId, NodeId, Stamp, Vnode};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::report::{Report, ReportNumber, SliceReport};
-use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 
 use crate::kept::golden;
 
-fn floors() -> Floors {
-    let mut floors = Floors::default();
-    floors.raise(NodeId(1), 1_760_000_000_000_000);
-    floors.raise(NodeId(3), 1_750_000_000_000_000);
-    floors
+fn watermarks() -> IncarnationWatermarks {
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(1), 1_760_000_000_000_000);
+    watermarks.raise(NodeId(3), 1_750_000_000_000_000);
+    watermarks
 }
 
-fn told() -> Told {
+fn reported() -> ReportedState {
     let mut set = ReceivedSet::default();
     for sequence in [1, 2, 3, 7, 8, 300] {
-        set.add(MutationName { origin: NodeId(2), incarnation: 1_755_000_000_000_000, sequence });
+        set.add(MutationId { origin: NodeId(2), incarnation: 1_755_000_000_000_000, sequence });
     }
-    Told::new(set, floors())
+    ReportedState::new(set, watermarks())
 }
 
 fn report() -> Report {
@@ -30,8 +30,8 @@ fn report() -> Report {
         acked: Some(ReportNumber { incarnation: 1_766_000_000_000_000, number: 12 }),
         closed_through: Stamp(1_766_000_000_123_456),
         slices: vec![
-            ((KeyspaceId(1), Vnode(30)), SliceReport { placement: 2, told: Some(told()) }),
-            ((KeyspaceId(1), Vnode(1023)), SliceReport { placement: 300, told: None }),
+            ((KeyspaceId(1), Vnode(30)), SliceReport { placement: 2, reported: Some(reported()) }),
+            ((KeyspaceId(1), Vnode(1023)), SliceReport { placement: 300, reported: None }),
         ],
     }
 }
@@ -53,7 +53,7 @@ fn a_report_of_nothing_new_is_kept() {
 
 #[test]
 fn what_is_reconciled_is_kept() {
-    let reconciled = Reconciled { through: Stamp(1_766_000_000_123_456), floors: floors() };
+    let reconciled = Reconciled { through: Stamp(1_766_000_000_123_456), watermarks: watermarks() };
     let mut encoded = Vec::new();
     reconciled.encode(&mut encoded);
     let mut reader = Reader::new("reconciled", golden("reconciled", &encoded));
@@ -66,7 +66,7 @@ fn a_range_of_retired_nodes_is_kept() {
     let entries = [0_u32, 4, 6, 1, 90, 0].into_iter().flat_map(u32::to_le_bytes);
     let bytes: Vec<u8> = [100, 2].into_iter().chain(entries).collect();
     let reconciled = Reconciled::decode(&mut Reader::new("reconciled", bytes.into())).expect("valid");
-    assert_eq!([1, 3, 4, 6, 7].map(|id| reconciled.floors.of(NodeId(id))), [90, 0, u64::MAX, u64::MAX, 0]);
+    assert_eq!([1, 3, 4, 6, 7].map(|id| reconciled.watermarks.of(NodeId(id))), [90, 0, u64::MAX, u64::MAX, 0]);
 
     let mut encoded = Vec::new();
     reconciled.encode(&mut encoded);

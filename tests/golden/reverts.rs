@@ -2,7 +2,7 @@
 
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::{CheckedRecord, Reversal, RevertedColumns};
-use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
+use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use uuid::Uuid;
 
 use crate::kept::golden;
@@ -14,7 +14,7 @@ fn a_record_names_its_window() {
     let mut encoded = Vec::new();
     encode_mutation(&mutation, &mut encoded);
 
-    let name = MutationName { origin: NodeId(1), incarnation: 2, sequence: 3 };
+    let name = MutationId { origin: NodeId(1), incarnation: 2, sequence: 3 };
     let samples = [
         ("v5/record-revert", true, false, RevertedColumns::ALL),
         ("v5/record-revert-undo", false, true, RevertedColumns::ALL),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use trefoil_backup::objects::Part;
 use trefoil_backup::objects::objects::sharing::{Sharing, Watermarks};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, Vnode, VnodeBits};
 use trefoil_storage::commitlog::Position;
@@ -43,8 +43,8 @@ fn born_at(level: Level) -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
     let vnode_bits = VnodeBits::new(2).expect("few");
-    let birth = Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
-    birth_at(&birth, level).expect("valid")
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
+    initial_state(&bootstrap, level).expect("valid")
 }
 
 #[test]

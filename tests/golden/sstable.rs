@@ -181,7 +181,7 @@ pub fn fragments_of(bytes: &[u8]) -> Vec<Fragment<EncodedRow>> {
     let file = open(bytes);
     let hash = Sha256::digest(bytes);
     file.verify(&hash.into()).expect("what was written");
-    let mut stream = file.read_through().expect("a stream");
+    let mut stream = file.scan_sequentially().expect("a stream");
     let mut found = Vec::new();
     while let Some(fragment) = stream.next().expect("whole") {
         found.push(fragment);

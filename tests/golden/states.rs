@@ -15,7 +15,7 @@ use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::reconcile::expire_row;
 use trefoil_model::{
     Bound, ClusteringKey, ColumnId, CompactionOptions, Deletion, Direction, Durability, Fragment, Identity, KeyspaceId,
-    Mutation, MutationName, NodeId, Order, PartitionKey, RangeDeletion, ReadCommand, Slice, Stamp, Stream, TableId,
+    Mutation, MutationId, NodeId, Order, PartitionKey, RangeDeletion, ReadCommand, Slice, Stamp, Stream, TableId,
     Target, Type, VnodeBits,
 };
 use trefoil_storage::compaction::Unpaced;
@@ -123,7 +123,7 @@ impl Held {
 
     pub fn write(&mut self, mutation: &Mutation) {
         self.sequence += 1;
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
         let stamp = Stamp(self.sequence as i64);
         let record = CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, stamp, mutation);
         let mut ends = Vec::new();

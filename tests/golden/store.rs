@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
-    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits,
+    Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation, MutationId,
+    NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits,
 };
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{SnapshotScope, Store, StoreOptions, TableSpec};
@@ -67,7 +67,7 @@ fn flushed() -> MemoryVfs {
     let key = ClusteringKey::encode(&[], &[]).expect("a key without components");
     let partition = PartitionKey::from_bytes(Bytes::from_static(b"EWR"));
     let mutation = Mutation { rows: vec![(key, row)], ..Mutation::new(TABLE, partition) };
-    let name = MutationName { origin: NodeId(2), incarnation: NEW_YEAR_US as u64 - 1, sequence: 1 };
+    let name = MutationId { origin: NodeId(2), incarnation: NEW_YEAR_US as u64 - 1, sequence: 1 };
     let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(3), Stamp(NEW_YEAR_US), &mutation);
     let mut ends = Vec::new();
     store.append(std::slice::from_ref(&record), &mut ends).expect("appended");
@@ -207,6 +207,6 @@ fn check(vfs: &MemoryVfs) {
     assert_eq!((store.status().sstables, store.last_stamp()), (1, Stamp(NEW_YEAR_US)));
     let sets = store.received();
     let ((keyspace, _), set) = sets.first_key_value().expect("one name");
-    let name = MutationName { origin: NodeId(2), incarnation: NEW_YEAR_US as u64 - 1, sequence: 1 };
+    let name = MutationId { origin: NodeId(2), incarnation: NEW_YEAR_US as u64 - 1, sequence: 1 };
     assert!(*keyspace == KeyspaceId(3) && set.contains(name) && sets.len() == 1);
 }

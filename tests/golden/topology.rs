@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use trefoil_cluster::topology::{Observation, Progress, VnodeProgress, Wait, Waiting};
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target, TopologyChange, Voters,
-    apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Reason, Target,
+    TopologyChange, Voters, apply, initial_state,
 };
 use trefoil_meta::ring::{Phase, Zone};
 use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
@@ -27,7 +27,8 @@ pub fn born(level: Level) -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let (vnode_bits, members) = (VnodeBits::new(2).expect("a valid number"), ["a", "b", "c"].map(member).into());
-    birth_at(&Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level).expect("valid")
+    initial_state(&BootstrapRecord { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members }, level)
+        .expect("valid")
 }
 
 fn after(state: &ClusterState, entry: &Entry) -> ClusterState {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, ForcedRecovery, Level, Member, Survivor, Voters, apply,
+    initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
@@ -25,7 +26,8 @@ fn born(cluster: u128, level: Level) -> ClusterState {
     };
     let members = ["a", "b", "c", "a"].into_iter().zip(1..).map(member).collect();
     let vnode_bits = VnodeBits::new(1).expect("a valid number");
-    birth_at(&Birth { cluster: Uuid::from_u128(cluster), name: "c".into(), vnode_bits, members }, level).expect("valid")
+    initial_state(&BootstrapRecord { cluster: Uuid::from_u128(cluster), name: "c".into(), vnode_bits, members }, level)
+        .expect("valid")
 }
 
 /// `node` with the state that follows `state` at `index`.

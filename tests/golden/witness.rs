@@ -1,25 +1,30 @@
 //! The state of a cluster with a witness.
 
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_with_witness};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Level, Member, bootstrap_with_witness};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};
 
-fn birth(regions: &[&str]) -> Birth {
+fn bootstrap(regions: &[&str]) -> BootstrapRecord {
     let member = |(at, region): (usize, &&str)| Member {
         zone: Zone { region: (*region).into(), name: "a".into() },
         peer_address: format!("n{at}:1"),
         client_address: format!("n{at}:2"),
     };
     let members = regions.iter().enumerate().map(member).collect();
-    Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits: VnodeBits::new(1).expect("valid"), members }
+    BootstrapRecord {
+        cluster: Uuid::from_u128(7),
+        name: "c".into(),
+        vnode_bits: VnodeBits::new(1).expect("valid"),
+        members,
+    }
 }
 
 #[test]
 fn a_witness_owns_nothing_and_the_state_keeps_its_bytes() {
-    let state = birth_with_witness(&birth(&["us", "eu", "third"]), NodeId(3)).expect("valid members");
+    let state = bootstrap_with_witness(&bootstrap(&["us", "eu", "third"]), NodeId(3)).expect("valid members");
     assert_eq!(state.ring().region_names().collect::<Vec<_>>(), ["eu", "us"]);
     assert_eq!(state.ring().data_nodes().map(|node| node.id.0).collect::<Vec<_>>(), [1, 2]);
     let name = |level: Level| format!("v{level}/cluster-state-witness");
@@ -39,7 +44,7 @@ fn a_witness_needs_a_region_of_its_own_and_nodes_with_data() {
         (&["us", "eu"], 3, "is not a member"),
         (&["third"], 1, "no other node"),
     ] {
-        let refusal = birth_with_witness(&birth(regions), NodeId(witness)).expect_err("refused").to_string();
+        let refusal = bootstrap_with_witness(&bootstrap(regions), NodeId(witness)).expect_err("refused").to_string();
         assert!(refusal.contains(cause), "{refusal}");
     }
 }

@@ -50,7 +50,7 @@ fn the_store_agrees_with_the_model() {
         Some(seed) => (1, seed),
         None => (soak::count("steps", STEPS), soak::parameter("first").unwrap_or(1)),
     };
-    let (mut done, mut told, mut with_newest) = (0, 0, 0);
+    let (mut done, mut reported, mut with_newest) = (0, 0, 0);
     let mut seed = first_seed;
     while done < wanted {
         let history = source::history(seed);
@@ -60,9 +60,9 @@ fn the_store_agrees_with_the_model() {
         }
         done += history.steps.len() as u64;
         seed += 1;
-        if done - told >= 100_000 {
+        if done - reported >= 100_000 {
             println!("{done} steps, seeds {first_seed} to {}", seed - 1);
-            told = done;
+            reported = done;
         }
     }
     println!("{done} steps, seeds {first_seed} to {}", seed - 1);

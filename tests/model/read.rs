@@ -43,14 +43,14 @@ pub fn check(run: &Run, read: &Read) {
     };
     // Who asks for no rows is told nothing, of deletions and static values neither.
     let asks_for_nothing = slices.iter().all(|slice| slice.is_empty());
-    let is_told = |number: &u8| is_targeted(number) && !asks_for_nothing;
-    let targeted: Vec<u8> = run.partitions().into_iter().filter(is_told).collect();
+    let is_reported = |number: &u8| is_targeted(number) && !asks_for_nothing;
+    let targeted: Vec<u8> = run.partitions().into_iter().filter(is_reported).collect();
     let mut expected_order = Vec::new();
     for number in targeted {
         let partition = run.partition(run.tables[read.table], number);
         let found = found.iter().find(|(found, _)| *found == number);
-        let told = Told { partition: &partition, forgotten: run.forgotten_before(run.tables[read.table]) };
-        if check_partition(run, &told, read, &slices, number, found) {
+        let reported = Told { partition: &partition, forgotten: run.forgotten_before(run.tables[read.table]) };
+        if check_partition(run, &reported, read, &slices, number, found) {
             expected_order.push(number);
         }
     }
@@ -84,7 +84,7 @@ pub fn check_snapshot(
         let files = snapshot.files.iter().filter(|meta| meta.table == table.id);
         let streams = files.map(|meta| {
             let file = Arc::new(Sstable::open(vfs, &directory.join(file_name(meta.id)), cache.clone()).unwrap());
-            file.read_through().unwrap()
+            file.scan_sequentially().unwrap()
         });
         let mut merged = Merge::new(streams.collect(), Direction::Forward);
         let mut entries = Vec::new();
@@ -100,8 +100,8 @@ pub fn check_snapshot(
             let nothing = Partition::default();
             let partition = held.get(&(table.id, number)).unwrap_or(&nothing);
             let found = answer.partitions.iter().find(|(found, _)| *found == number);
-            let told = Told { partition, forgotten: run.forgotten_before(table.id) };
-            check_partition(run, &told, &read, &[Range::ALL], number, found);
+            let reported = Told { partition, forgotten: run.forgotten_before(table.id) };
+            check_partition(run, &reported, &read, &[Range::ALL], number, found);
         }
     }
 }

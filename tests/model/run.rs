@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Class, ColumnId, CompactionOptions, Durability, Error, Identity, KeyspaceId, LiveColumns, MutationName, NodeId,
+    Class, ColumnId, CompactionOptions, Durability, Error, Identity, KeyspaceId, LiveColumns, MutationId, NodeId,
     Result, Scaling, Stamp, TableId, Type, Vnode, VnodeBits,
 };
 use trefoil_storage::compaction::Unpaced;
@@ -467,7 +467,7 @@ impl Sent {
 
     fn record(&self) -> CheckedRecord {
         let (incarnation, sequence) = self.name;
-        let name = MutationName { origin: NODE, incarnation, sequence };
+        let name = MutationId { origin: NODE, incarnation, sequence };
         let mutation = words::mutation(self.table, &self.write);
         let kind = match self.is_named {
             true => RecordKind::Named(name),

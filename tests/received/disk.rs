@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use trefoil_model::{MutationName, NodeId, Stamp};
+use trefoil_model::{MutationId, NodeId, Stamp};
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::received::reported_state::Reconciled;
 
 /// A mutation is what it does to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mutation {
     /// Its place among all that were ever named.
     pub id: usize,
-    pub name: MutationName,
+    pub name: MutationId,
     pub stamp: Stamp,
     pub key: u8,
     pub ts: i64,
@@ -116,7 +116,7 @@ pub struct Disk {
     /// What a loss of power leaves of the log, at least.
     pub synced: usize,
     pub manifest: Manifest,
-    pub ceiling: Stamp,
+    pub clock_bound: Stamp,
     /// The highest clock heard of each peer.
     pub heard: BTreeMap<NodeId, Stamp>,
 }

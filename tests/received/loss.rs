@@ -2,45 +2,51 @@
 
 use trefoil_model::{Instant, NodeId};
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::exchange::{Exchange, Greeted};
-use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::received::exchange::{Exchange, HandshakeReply};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 
 use crate::disk::{Data, Manifest, Record};
 use crate::node::{Context, Effects, Message, Node, SLICE};
 
 impl Node {
     /// A peer starts: it is told what is known of it.
-    pub fn answer_greeting(&mut self, from: NodeId) -> Vec<(NodeId, Message)> {
+    pub fn answer_handshake(&mut self, from: NodeId) -> Vec<(NodeId, Message)> {
         let heard = self.disk.heard.get(&from).copied().unwrap_or_default();
         let Some(run) = &mut self.run else { return Vec::new() };
-        let greeted = match run.open {
-            true => run.exchange.answer_greeting(from, heard, None),
+        let replied = match run.open {
+            true => run.exchange.answer_handshake(from, heard, None),
             // Whether it has what it told is not known before it has greeted, and its new run, once heard of, would be taken for one
             // that the other's disk should know.
-            false => Greeted { clock: heard, ..Greeted::default() },
+            false => HandshakeReply { clock: heard, ..HandshakeReply::default() },
         };
-        vec![(from, Message::Greeted(greeted))]
+        vec![(from, Message::HandshakeReply(replied))]
     }
 
     /// A peer told what it knows of this node. Once all have, this one is open.
-    pub fn on_greeted(&mut self, from: NodeId, greeted: Greeted, context: &mut Context, effects: &mut Effects) {
+    pub fn on_handshake_reply(
+        &mut self,
+        from: NodeId,
+        replied: HandshakeReply,
+        context: &mut Context,
+        effects: &mut Effects,
+    ) {
         let instant = self.instant(context.now);
         let Some(run) = &mut self.run else { return };
-        if run.open || !run.to_greet.remove(&from) {
+        if run.open || !run.handshakes_due.remove(&from) {
             return;
         }
-        let (clock, ceiling) = (greeted.clock, run.ceiling_found);
-        if !run.exchange.take_greeting(from, greeted, ceiling, instant).is_empty() {
+        let (clock, clock_bound) = (replied.clock, run.clock_bound_found);
+        if !run.exchange.take_handshake_reply(from, replied, clock_bound, instant).is_empty() {
             self.withdraw(instant, effects);
         }
         // Whatever this node's clock was known to have reached, its next run is later.
-        self.disk.ceiling = self.disk.ceiling.max(clock);
-        let behind = clock > ceiling;
+        self.disk.clock_bound = self.disk.clock_bound.max(clock);
+        let behind = clock > clock_bound;
         let run = self.run.as_mut().unwrap();
         if behind {
             run.begin_again = true;
         }
-        if run.to_greet.is_empty() {
+        if run.handshakes_due.is_empty() {
             run.open = true;
             if run.begin_again {
                 self.start(context);
@@ -52,7 +58,8 @@ impl Node {
     /// One edit: nothing is told any more, and what is here is set aside.
     pub fn withdraw(&mut self, now: Instant, effects: &mut Effects) {
         let manifest = &mut self.disk.manifest;
-        let reconciled = Reconciled { through: manifest.reconciled.through, floors: Floors::default() };
+        let reconciled =
+            Reconciled { through: manifest.reconciled.through, watermarks: IncarnationWatermarks::default() };
         let purged = manifest.purged;
         let replay_from = self.disk.log.len();
         self.disk.synced = replay_from;
@@ -84,12 +91,12 @@ pub fn rebuild(nodes: &mut [Node], place: usize, placement: u64, now: i64) -> bo
     // What any source has found to be reconciled held for all of them before they are read, whether the others know or not.
     let purged = sources.clone().map(|source| exchange(&nodes[source]).purged(SLICE)).max().unwrap();
     let mut all = Data::default();
-    let mut told = Told::default();
+    let mut reported = ReportedState::default();
     for source in sources.clone() {
         nodes[source].sync();
         let run = nodes[source].run.as_ref().unwrap();
         all.merge(&run.memtable);
-        told.join(&Told::new(run.own.clone(), nodes[source].disk.manifest.reconciled.floors.clone()));
+        reported.join(&ReportedState::new(run.own.clone(), nodes[source].disk.manifest.reconciled.watermarks.clone()));
     }
     for source in sources {
         for (key, history) in &all.history {
@@ -103,14 +110,14 @@ pub fn rebuild(nodes: &mut [Node], place: usize, placement: u64, now: i64) -> bo
     let through = node.disk.manifest.reconciled.through;
     let run = node.run.as_mut().unwrap();
     let manifest = &mut node.disk.manifest;
-    manifest.set = told.set().clone();
-    manifest.reconciled = Reconciled { through, floors: told.floors().clone() };
+    manifest.set = reported.set().clone();
+    manifest.reconciled = Reconciled { through, watermarks: reported.watermarks().clone() };
     manifest.purged = manifest.purged.max(purged);
     manifest.data = all.clone();
     manifest.withdrawn = false;
     run.memtable = all;
-    run.own = told.set().clone();
-    run.exchange.rebuilt(SLICE, told, manifest.purged, instant);
+    run.own = reported.set().clone();
+    run.exchange.rebuilt(SLICE, reported, manifest.purged, instant);
     true
 }
 

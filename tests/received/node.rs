@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trefoil_model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
-use trefoil_storage::received::exchange::{Arrival, Exchange, Greeted};
-use trefoil_storage::received::namer::{CEILING_STEP_US, HybridClock, Namer, Tick};
+use trefoil_model::{Instant, KeyspaceId, MutationId, NodeId, Stamp, Vnode};
+use trefoil_storage::received::exchange::{Arrival, Exchange, HandshakeReply};
+use trefoil_storage::received::id_allocator::{CLOCK_BOUND_STEP_US, HybridClock, MutationIdAllocator, Tick};
 use trefoil_storage::received::report::Report;
-use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::received::reported_state::Reconciled;
 use trefoil_storage::received::{ReceivedSet, Slice};
 
 use crate::disk::{Data, Disk, Mutation, Record, Version};
@@ -26,10 +26,10 @@ pub enum Message {
     /// The record came too late, and will not be taken.
     TooLate(usize),
     Report(Vec<u8>),
-    Fetch(Vec<MutationName>),
+    Fetch(Vec<MutationId>),
     AskData(u8),
-    Greet,
-    Greeted(Greeted),
+    Handshake,
+    HandshakeReply(HandshakeReply),
     Data {
         placement: u64,
         key: u8,
@@ -67,13 +67,13 @@ pub struct Run {
     pub exchange: Exchange,
     /// Whether all peers have been greeted: before, nothing is named, taken or told.
     pub open: bool,
-    pub to_greet: BTreeSet<NodeId>,
+    pub handshakes_due: BTreeSet<NodeId>,
     /// The ceiling of the clock as the disk had it.
-    pub ceiling_found: Stamp,
+    pub clock_bound_found: Stamp,
     /// The disk was older than what peers know.
     pub begin_again: bool,
     clock: HybridClock,
-    namer: Namer,
+    id_allocator: MutationIdAllocator,
     queue: VecDeque<Waiting>,
     /// Flushed data and what is inserted above it.
     pub memtable: Data,
@@ -112,7 +112,7 @@ pub struct Effects {
     pub send: Vec<(NodeId, Message)>,
     /// Deletions that went.
     pub purged: Vec<(u8, Version)>,
-    pub told: Option<(NodeId, Report)>,
+    pub reported: Option<(NodeId, Report)>,
     /// The slice was withdrawn: the metadata log is to give its placement the next number.
     pub withdrew: bool,
 }
@@ -146,13 +146,13 @@ impl Node {
                 seen = seen.max(mutation.stamp);
             }
         }
-        let ceiling_found = self.disk.ceiling;
-        let clock = HybridClock::new(ceiling_found, seen);
+        let clock_bound_found = self.disk.clock_bound;
+        let clock = HybridClock::new(clock_bound_found, seen);
         let closed = clock.closed_at_start();
         let start = Stamp(self.wall(context.now).max(clock.last().0 + 1));
         let (reconciled, purged) = (manifest.reconciled.clone(), manifest.purged);
         self.disk.sync(self.disk.log.len());
-        self.disk.ceiling = start;
+        self.disk.clock_bound = start;
         let mut exchange = Exchange::new(self.id, start.0 as u64, closed, context.settings.purge_after_us);
         exchange.restore(SLICE, own.clone(), reconciled, purged, Instant(0));
         exchange.place(SLICE, self.placement, context.nodes, Instant(0));
@@ -162,11 +162,11 @@ impl Node {
         self.run = Some(Run {
             exchange,
             open: false,
-            to_greet: context.nodes.iter().copied().filter(|node| *node != self.id).collect(),
-            ceiling_found,
+            handshakes_due: context.nodes.iter().copied().filter(|node| *node != self.id).collect(),
+            clock_bound_found,
             begin_again: false,
             clock: HybridClock::new(start, seen),
-            namer: Namer::new(self.id, start).unwrap(),
+            id_allocator: MutationIdAllocator::new(self.id, start).unwrap(),
             queue: VecDeque::new(),
             memtable,
             inserted: self.disk.log.len(),
@@ -211,8 +211,8 @@ impl Node {
         let mut effects = Effects::default();
         let open = self.run.as_ref().map(|run| run.open);
         if open == Some(false) && thread == Thread::Reporter {
-            let to_greet = &self.run.as_ref().unwrap().to_greet;
-            effects.send.extend(to_greet.iter().map(|node| (*node, Message::Greet)));
+            let handshakes_due = &self.run.as_ref().unwrap().handshakes_due;
+            effects.send.extend(handshakes_due.iter().map(|node| (*node, Message::Handshake)));
         }
         if open == Some(true) && (!self.disk.manifest.withdrawn || thread == Thread::Reporter) {
             match thread {
@@ -231,19 +231,19 @@ impl Node {
         let (wall, instant) = (self.wall(context.now), self.instant(context.now));
         let withdrawn = self.disk.manifest.withdrawn;
         match message {
-            Message::Greet => {
-                effects.send = self.answer_greeting(from);
+            Message::Handshake => {
+                effects.send = self.answer_handshake(from);
                 return effects;
             }
-            Message::Greeted(greeted) => {
-                self.on_greeted(from, greeted, context, &mut effects);
+            Message::HandshakeReply(replied) => {
+                self.on_handshake_reply(from, replied, context, &mut effects);
                 return effects;
             }
             _ => {}
         }
         let Some(run) = self.run.as_mut().filter(|run| run.open) else { return effects };
         match message {
-            Message::Greet | Message::Greeted(_) => {}
+            Message::Handshake | Message::HandshakeReply(_) => {}
             Message::Write(..) | Message::Fetch(_) | Message::AskData(_) | Message::Data { .. } if withdrawn => {}
             Message::Write(mutation, placement) => {
                 if placement == self.placement && run.clock.observe(mutation.stamp, wall).is_ok() {
@@ -355,21 +355,21 @@ impl Node {
             effects.send.extend(others.map(|node| (*node, Message::Write(mutation, self.placement))));
             return;
         }
-        if let Some(ceiling) = run.clock.wants_ceiling(wall) {
-            self.disk.ceiling = ceiling.max(self.disk.ceiling);
-            run.clock.raised(ceiling);
+        if let Some(clock_bound) = run.clock.wants_clock_bound(wall) {
+            self.disk.clock_bound = clock_bound.max(self.disk.clock_bound);
+            run.clock.raised(clock_bound);
         }
         let Some((key, before_us, delete)) = run.writes.pop_front() else { return };
         let stamp = match run.clock.next(wall) {
             Tick::Stamp(stamp) => stamp,
-            Tick::Raise(ceiling) => {
-                self.disk.ceiling = Stamp(ceiling.0 + CEILING_STEP_US);
-                run.clock.raised(ceiling);
+            Tick::Raise(clock_bound) => {
+                self.disk.clock_bound = Stamp(clock_bound.0 + CLOCK_BOUND_STEP_US);
+                run.clock.raised(clock_bound);
                 return run.writes.push_front((key, before_us, delete));
             }
             Tick::Ahead(_) => return,
         };
-        let name = run.namer.name(SLICE.0, SLICE.1);
+        let name = run.id_allocator.name(SLICE.0, SLICE.1);
         let id = context.mutations.len();
         let mutation = Mutation { id, name, stamp, key, ts: stamp.0 - before_us, delete };
         context.mutations.push(mutation);
@@ -393,7 +393,7 @@ impl Node {
                 let to = *others[usize::from(other) - 4];
                 let report = run.exchange.report_for(to);
                 effects.send.push((to, Message::Report(report.encode())));
-                effects.told = Some((to, report));
+                effects.reported = Some((to, report));
             }
         }
         *step = (*step + 1) % (context.nodes.len() as u8 + 3);
@@ -406,10 +406,10 @@ impl Node {
             0 => self.flush(),
             1 => run.keeping.1 = run.exchange.raised(),
             2 => {
-                let floors = run.keeping.1.first().map(|(_, reconciled)| reconciled.clone());
-                if let Some(reconciled) = floors {
-                    reconciled.floors.settle(&mut self.disk.manifest.set);
-                    reconciled.floors.settle(&mut run.own);
+                let watermarks = run.keeping.1.first().map(|(_, reconciled)| reconciled.clone());
+                if let Some(reconciled) = watermarks {
+                    reconciled.watermarks.settle(&mut self.disk.manifest.set);
+                    reconciled.watermarks.settle(&mut run.own);
                     self.disk.manifest.reconciled = reconciled;
                 }
             }
@@ -463,10 +463,10 @@ impl Node {
         let instant = self.instant(context.now);
         let run = self.run.as_mut().unwrap();
         for slice in run.exchange.behind(5_000_000, instant) {
-            for (node, names) in run.exchange.holes(slice) {
+            for (node, names) in run.exchange.missing_mutations(slice) {
                 let names = names.runs().flat_map(|(origin, incarnation, intervals)| {
                     let sequences = intervals.iter().flat_map(|interval| interval.first..=interval.last);
-                    sequences.map(move |sequence| MutationName { origin, incarnation, sequence }).collect::<Vec<_>>()
+                    sequences.map(move |sequence| MutationId { origin, incarnation, sequence }).collect::<Vec<_>>()
                 });
                 effects.send.push((node, Message::Fetch(names.take(20).collect())));
             }

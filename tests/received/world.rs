@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use trefoil_model::{MutationName, NodeId, Stamp};
-use trefoil_storage::received::told::Told;
+use trefoil_model::{MutationId, NodeId, Stamp};
+use trefoil_storage::received::reported_state::ReportedState;
 
 use crate::disk::{Disk, Mutation, Version};
 use crate::loss::rebuild;
@@ -51,12 +51,12 @@ pub struct World {
     next_event: u64,
     quiet: bool,
     mutations: Vec<Mutation>,
-    names: BTreeSet<MutationName>,
+    names: BTreeSet<MutationId>,
     /// Mutations that somebody relied on to be nowhere for ever.
     void: BTreeSet<usize>,
     /// Up to where each node's word was checked.
     checked: BTreeMap<NodeId, Stamp>,
-    told: BTreeMap<NodeId, Told>,
+    reported: BTreeMap<NodeId, ReportedState>,
     /// The number of the slice's placement, by the metadata log.
     placement: u64,
     /// Disks as they once were.
@@ -88,7 +88,7 @@ impl World {
             names: BTreeSet::new(),
             void: BTreeSet::new(),
             checked: BTreeMap::new(),
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
             placement: 1,
             images: BTreeMap::new(),
             rebuilt: 0,
@@ -200,7 +200,7 @@ impl World {
     /// The entry that a node withdrew: everybody hears of it, some late.
     fn withdrawn(&mut self, id: NodeId) {
         self.placement += 1;
-        self.told.remove(&id);
+        self.reported.remove(&id);
         self.nodes[id.0 as usize - 1].damaged = true;
         for place in 0..self.ids.len() {
             let wait = self.rng.random_range(0..20_000_000);
@@ -316,7 +316,7 @@ impl World {
         self.nodes[place].disk = image;
         self.nodes[place].disk.lose_power(&mut self.rng);
         self.nodes[place].damaged = true;
-        self.told.remove(&self.ids[place]);
+        self.reported.remove(&self.ids[place]);
     }
 
     /// Loses a node's power, or kills it, for some time; its clock may be another when it comes back.
@@ -394,9 +394,9 @@ impl World {
                 return Err(format!("two mutations are named {:?}", named.name));
             }
         }
-        if let Some((_, report)) = &effects.told {
+        if let Some((_, report)) = &effects.reported {
             for (_, slice) in &report.slices {
-                self.check_told(id, slice.told.clone().unwrap_or_default())?;
+                self.check_reported(id, slice.reported.clone().unwrap_or_default())?;
             }
         }
         for (key, version) in &effects.purged {
@@ -422,18 +422,18 @@ impl World {
     }
 
     /// What was told is durable, and is told for ever.
-    fn check_told(&mut self, id: NodeId, told: Told) -> Checked {
-        let before = self.told.get(&id).cloned().unwrap_or_default();
-        if !told.covers(&before) {
-            return Err(format!("{id} tells {told:?} and no more {before:?}"));
+    fn check_reported(&mut self, id: NodeId, reported: ReportedState) -> Checked {
+        let before = self.reported.get(&id).cloned().unwrap_or_default();
+        if !reported.covers(&before) {
+            return Err(format!("{id} tells {reported:?} and no more {before:?}"));
         }
         let disk = &self.nodes[id.0 as usize - 1].disk;
-        let fresh = told.set().difference(before.set());
+        let fresh = reported.set().difference(before.set());
         let lost = self.mutations.iter().find(|mutation| fresh.contains(mutation.name) && !disk.holds(mutation));
         if let Some(lost) = lost {
             return Err(format!("{id} tells of {:?}, which a loss of power would take", lost.name));
         }
-        self.told.insert(id, told);
+        self.reported.insert(id, reported);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use trefoil_cluster::coordinator::{ReadAnswer, read_repair};
 use trefoil_cluster::repair::MergeTask;
 use trefoil_meta::metadata::{ClusterState, ReplicasMerged};
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{Direction, MutationName, PageEnd, ReadCommand, Slice, Target, Vnode};
+use trefoil_model::{Direction, MutationId, PageEnd, ReadCommand, Slice, Target, Vnode};
 use trefoil_storage::received;
 use trefoil_storage::store::Access;
 
@@ -26,7 +26,7 @@ const AUDIT_US: u64 = 10_000_000;
 pub type Held = BTreeMap<(u8, u8), (i64, Option<u64>)>;
 
 /// The suspension count under which each backdated mutation got its ID.
-pub type Suspensions = BTreeMap<(received::Slice, MutationName), u32>;
+pub type Suspensions = BTreeMap<(received::Slice, MutationId), u32>;
 
 /// A check that needs all nodes.
 #[derive(Debug)]

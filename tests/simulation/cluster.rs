@@ -174,7 +174,7 @@ impl Cluster {
             }
             Event::Connect { node, peer } => self.connect(node, peer),
             Event::Start { node } => self.start(node),
-            Event::Greet { node } => self.greet(node),
+            Event::Handshake { node } => self.handshake(node),
             Event::Begin { node } => self.nodes[node].begin(sim),
             Event::Learn { node } => self.nodes[node].learn(sim),
             Event::Timer { node, timer, .. } => self.nodes[node].on_timer(sim, timer),
@@ -301,7 +301,8 @@ impl Cluster {
                 if !self.sim.holders(slice).contains(&node.id()) {
                     continue;
                 }
-                let (holes, reconciled) = (process.exchange.holes(slice), process.exchange.reconciled(slice));
+                let (holes, reconciled) =
+                    (process.exchange.missing_mutations(slice), process.exchange.reconciled(slice));
                 if !holes.is_empty() {
                     return self.sim.fail(format!("n{} still lacks {holes:?} of {slice:?}", node.at));
                 }

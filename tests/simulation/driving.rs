@@ -88,7 +88,9 @@ impl Cluster {
         self.sim.after(COMPARE_US, Event::Compare);
         let state = self.sim.metadata.latest().clone();
         let now_s = (EPOCH_US + self.sim.now_us as i64) / 1_000_000;
-        for (keyspace, vnode) in self.sim.shape.schema.slices().into_iter().filter(|slice| !state.names_tell(*slice)) {
+        for (keyspace, vnode) in
+            self.sim.shape.schema.slices().into_iter().filter(|slice| !state.ids_imply_data(*slice))
+        {
             let placement = state.ring().placement(vnode);
             let holders: Vec<usize> = self.sim.holders((keyspace, vnode)).into_iter().map(place_of).collect();
             let set_if_ready = |at: &usize| {

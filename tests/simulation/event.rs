@@ -41,7 +41,7 @@ pub enum Event {
         node: usize,
     },
     /// A node that starts asks the others what they know of it.
-    Greet {
+    Handshake {
         node: usize,
     },
     /// It has been told.
@@ -136,7 +136,7 @@ pub enum Timer {
     /// A disk read, a sync for a read, or deferred work runs.
     Pending,
     Ping,
-    Ceiling,
+    ClockBound,
     Flush,
     Compact,
     /// Peers are told what is here.

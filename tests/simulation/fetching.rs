@@ -109,7 +109,7 @@ impl Node {
         let is_near = |node: NodeId| sim.shape.regions[place_of(node)] == sim.shape.regions[at];
         let works = |node: NodeId| is_near(node) && liveness.is_alive(node, now) && !fetching.failed.contains(&node);
         let is_in_region = |(slice, ids): (_, _)| {
-            let mut holders = exchange.holes(slice).into_iter();
+            let mut holders = exchange.missing_mutations(slice).into_iter();
             holders.any(|(node, held)| works(node) && held.meets(ids))
         };
         if !is_near(source) && wanted.iter().map(|(slice, ids)| (*slice, ids)).any(is_in_region) {

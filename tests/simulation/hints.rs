@@ -28,7 +28,7 @@ const LIMITS: Limits = Limits {
     kept_us: 120_000_000,
     pause_min_us: 50_000,
     pause_max_us: 5_000_000,
-    rest_max_us: 200_000,
+    throttle_max_us: 200_000,
 };
 
 /// The hints for one node.

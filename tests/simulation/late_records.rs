@@ -3,7 +3,7 @@
 use trefoil_cluster::coordinator::{Consistency, FailureReason};
 use trefoil_cluster::requests::admission::screen_group;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Deletion, Mutation, MutationName, Stamp, Timestamp};
+use trefoil_model::{Deletion, Mutation, MutationId, Stamp, Timestamp};
 
 use super::history::{Change, Kind};
 use super::serial::script::{SECOND_US, Script};
@@ -21,7 +21,7 @@ fn deletion(script: &Script, stamp_us: i64, timestamp_us: i64) -> CheckedRecord 
     let table = &schema.tables[TABLE];
     let deletion = Some(Deletion { timestamp: Timestamp(timestamp_us), ldt_s: Stamp(stamp_us).seconds() });
     let mutation = Mutation { deletion, ..Mutation::new(table.id, schema.partition(0).clone()) };
-    let name = MutationName { origin: script.cluster.nodes[1].id(), incarnation: u64::MAX, sequence: 1 };
+    let name = MutationId { origin: script.cluster.nodes[1].id(), incarnation: u64::MAX, sequence: 1 };
 
     CheckedRecord::encode(RecordKind::Named(name), table.keyspace, Stamp(stamp_us), &mutation)
 }

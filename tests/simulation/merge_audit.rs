@@ -104,7 +104,7 @@ impl Cluster {
     pub fn note_clock_bounds(&mut self, task: &MergeTask) {
         let replicas = self.sim.holders(task.slice());
         let nodes = self.nodes.iter().filter(|node| replicas.contains(&node.id()));
-        let bound = nodes.filter_map(|node| node.read_ceiling().ok()).max().unwrap_or_default();
+        let bound = nodes.filter_map(|node| node.read_clock_bound().ok()).max().unwrap_or_default();
         self.sim.backdating.audit.clock_bounds.insert((task.table(), task.slice().1), bound);
     }
 }

@@ -131,7 +131,7 @@ impl Node {
         // A new placement version brings the exchange's set up to date.
         for (slice, set) in store.received() {
             if exchange.is_intact(slice) && before.ring().placement(slice.1) < state.ring().placement(slice.1) {
-                sim.told(at, slice, &set);
+                sim.reported(at, slice, &set);
             }
         }
         (duties.lost() > 0).then(|| sim.count("moved vnodes lost by a rollback"));

@@ -13,7 +13,7 @@ use trefoil_cluster::requests::{Cause, Failure};
 use trefoil_cluster::topology::Driver;
 use trefoil_meta::metadata::{ClusterState, Entry, TopologyChange};
 use trefoil_meta::ring::Phase;
-use trefoil_model::{MutationName, NodeId};
+use trefoil_model::{MutationId, NodeId};
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::Slice;
 use trefoil_storage::sstable::{BlockCache, Sstable};
@@ -109,7 +109,7 @@ impl Sim {
     }
 
     /// A node that serves `state` has assigned a mutation ID.
-    pub fn check_origin(&mut self, state: &ClusterState, slice: Slice, name: MutationName) {
+    pub fn check_origin(&mut self, state: &ClusterState, slice: Slice, name: MutationId) {
         let ([old, new], phase) = (sets(state, slice), state.ring().phase(slice.1));
         if !(if phase == Phase::Joint { new } else { old }).contains(&name.origin) {
             self.fail(format!("{name:?} of {slice:?} is assigned in {phase:?} by a node of the wrong set"));
@@ -118,7 +118,7 @@ impl Sim {
     }
 
     /// A write that was routed by `state` is acknowledged.
-    pub fn check_joint_write(&mut self, state: &ClusterState, slice: Slice, name: MutationName, demand: Demand) {
+    pub fn check_joint_write(&mut self, state: &ClusterState, slice: Slice, name: MutationId, demand: Demand) {
         if state.ring().phase(slice.1) != Phase::Joint {
             return;
         }

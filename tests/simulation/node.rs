@@ -43,8 +43,8 @@ use super::start::Starting;
 use super::streaming::Streaming;
 
 pub const DIRECTORY: &str = "/node";
-const CEILING: &str = "/node/clock";
-const CEILING_NEW: &str = "/node/clock.new";
+const CLOCK_BOUND: &str = "/node/clock";
+const CLOCK_BOUND_NEW: &str = "/node/clock.new";
 
 pub struct Node {
     pub at: usize,
@@ -159,11 +159,11 @@ impl Node {
         self.last_given = stamp;
     }
 
-    pub fn read_ceiling(&self) -> Result<Stamp> {
-        if !self.disk.exists(Path::new(CEILING))? {
+    pub fn read_clock_bound(&self) -> Result<Stamp> {
+        if !self.disk.exists(Path::new(CLOCK_BOUND))? {
             return Ok(Stamp(0));
         }
-        let file = self.disk.open(Path::new(CEILING))?;
+        let file = self.disk.open(Path::new(CLOCK_BOUND))?;
         let mut bytes = vec![0; file.len()? as usize];
         file.read_at(&mut bytes, 0)?;
         match read_frame(&Bytes::from(bytes), 1) {
@@ -172,16 +172,16 @@ impl Node {
         }
     }
 
-    pub fn write_ceiling(&self, ceiling: Stamp) -> Result<()> {
-        if self.disk.exists(Path::new(CEILING_NEW))? {
-            self.disk.remove(Path::new(CEILING_NEW))?;
+    pub fn write_clock_bound(&self, clock_bound: Stamp) -> Result<()> {
+        if self.disk.exists(Path::new(CLOCK_BOUND_NEW))? {
+            self.disk.remove(Path::new(CLOCK_BOUND_NEW))?;
         }
-        let file = self.disk.create(Path::new(CEILING_NEW))?;
+        let file = self.disk.create(Path::new(CLOCK_BOUND_NEW))?;
         let mut bytes = Vec::new();
-        put_frame(&mut bytes, 1, &ceiling.0.to_le_bytes());
+        put_frame(&mut bytes, 1, &clock_bound.0.to_le_bytes());
         file.write_at(&bytes, 0)?;
         file.sync()?;
-        self.disk.rename(Path::new(CEILING_NEW), Path::new(CEILING))?;
+        self.disk.rename(Path::new(CLOCK_BOUND_NEW), Path::new(CLOCK_BOUND))?;
         self.disk.sync_dir(Path::new(DIRECTORY))
     }
 
@@ -221,12 +221,12 @@ impl Node {
             Timer::StartAudit => self.start_audit(sim),
             Timer::AuditStep(task) => self.step_audit(sim, task),
             Timer::AuditTimeout(id) => self.on_audit_result(sim, id, Err("it did not answer".to_owned())),
-            Timer::Ceiling => {
+            Timer::ClockBound => {
                 let wall_us = self.wall_us(sim);
-                if let Some(ceiling) = self.running().stamper.wanted_bound(|| wall_us)
-                    && self.write_ceiling(ceiling).is_ok()
+                if let Some(clock_bound) = self.running().stamper.wanted_bound(|| wall_us)
+                    && self.write_clock_bound(clock_bound).is_ok()
                 {
-                    self.running().stamper.bound_persisted(ceiling, 0);
+                    self.running().stamper.bound_persisted(clock_bound, 0);
                 }
                 self.timer(sim, 250_000, timer);
             }

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_model::{MutationName, NodeId, Stamp, Timestamp, Vnode};
-use trefoil_storage::received::told::{Reconciled, Told};
+use trefoil_model::{MutationId, NodeId, Stamp, Timestamp, Vnode};
+use trefoil_storage::received::reported_state::{Reconciled, ReportedState};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 use trefoil_storage::store::Store;
 
@@ -28,7 +28,7 @@ pub enum Synced {
 pub struct Stamped {
     /// Its number in the history.
     pub number: u64,
-    pub name: MutationName,
+    pub name: MutationId,
     pub stamp: Stamp,
     pub timestamp: Timestamp,
 }
@@ -37,12 +37,12 @@ pub struct Stamped {
 pub struct Oracle {
     /// By table and vnode.
     pub writes: BTreeMap<(usize, Vnode), Vec<Stamped>>,
-    stamps: BTreeMap<(Slice, MutationName), Stamp>,
-    names: BTreeMap<(Slice, Stamp), Vec<MutationName>>,
+    stamps: BTreeMap<(Slice, MutationId), Stamp>,
+    names: BTreeMap<(Slice, Stamp), Vec<MutationId>>,
     /// By node: every name that it has told, and its last word.
     held: BTreeMap<(NodeId, Slice), (ReceivedSet, ReceivedSet)>,
     /// By name: the nodes that have ever had its record in their log and their memtable.
-    applied: BTreeMap<(Slice, MutationName), BTreeSet<NodeId>>,
+    applied: BTreeMap<(Slice, MutationId), BTreeSet<NodeId>>,
     /// By node: what was inserted since its log was synced last.
     unsynced: BTreeMap<NodeId, ReceivedSets>,
     /// By node: the IDs that its latest fill has adopted. They are durable without their records.
@@ -56,17 +56,17 @@ pub struct Oracle {
     /// New holders, with the placement version from which they hold the slice. They count once they have copied it.
     pub entered: BTreeMap<(NodeId, Slice), u64>,
     /// The placement version by which each mutation ID was assigned.
-    pub placements: BTreeMap<Slice, Vec<(MutationName, u64)>>,
+    pub placements: BTreeMap<Slice, Vec<(MutationId, u64)>>,
 }
 
 impl Oracle {
     /// Whether a node has ever logged or reported a mutation.
-    pub fn has_had(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
+    pub fn has_had(&self, node: NodeId, slice: Slice, name: MutationId) -> bool {
         self.applied.get(&(slice, name)).is_some_and(|nodes| nodes.contains(&node)) || self.held(node, slice, name)
     }
 
     /// The last ID that `origin` has assigned at `stamp`.
-    pub fn name(&self, origin: NodeId, slice: Slice, stamp: Stamp) -> MutationName {
+    pub fn name(&self, origin: NodeId, slice: Slice, stamp: Stamp) -> MutationId {
         *self.names[&(slice, stamp)].iter().rfind(|name| name.origin == origin).unwrap()
     }
 
@@ -82,14 +82,14 @@ impl Oracle {
     }
 
     /// Whether a node has reported a mutation since it last copied the slice.
-    pub fn held(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
+    pub fn held(&self, node: NodeId, slice: Slice, name: MutationId) -> bool {
         self.held.get(&(node, slice)).is_some_and(|(held, _)| held.contains(name))
     }
 }
 
 impl Sim {
     /// A mutation was named.
-    pub fn named(&mut self, slice: Slice, name: MutationName, stamp: Stamp) {
+    pub fn named(&mut self, slice: Slice, name: MutationId, stamp: Stamp) {
         if self.oracle.stamps.insert((slice, name), stamp).is_some() {
             self.fail(format!("two mutations of {slice:?} are named {name:?}"));
         }
@@ -97,7 +97,7 @@ impl Sim {
     }
 
     /// A node has inserted a mutation; whether its log is synced up to there.
-    pub fn applied(&mut self, node: usize, (slice, name): (Slice, MutationName), durability: Synced) {
+    pub fn applied(&mut self, node: usize, (slice, name): (Slice, MutationId), durability: Synced) {
         let node = node_id(node);
         self.oracle.applied.entry((slice, name)).or_default().insert(node);
         // What it has told is durable by other means: it came without its name when the slice was rebuilt.
@@ -113,7 +113,7 @@ impl Sim {
     }
 
     /// A write is acknowledged. The replicas that an abort would leave must meet its level.
-    pub fn acknowledged(&mut self, slice: Slice, name: MutationName, demand: Demand) {
+    pub fn acknowledged(&mut self, slice: Slice, name: MutationId, demand: Demand) {
         let [mut nodes, _] = sets(self.metadata.latest(), slice);
         let replicas = demand.of(self.shape.copies(&nodes));
         if self.history.losses_since(0) > 0 {
@@ -141,9 +141,9 @@ impl Sim {
     pub fn check_reopened_log(&mut self, node: usize, store: &Store) {
         let node = node_id(node);
         let Some(unsynced) = self.oracle.unsynced.remove(&node) else { return };
-        let told = store.received();
+        let reported = store.received();
         for (slice, names) in unsynced {
-            let claimed = told.get(&slice).map(|told| told.intersection(&names)).unwrap_or_default();
+            let claimed = reported.get(&slice).map(|reported| reported.intersection(&names)).unwrap_or_default();
             let wanted = ReceivedSets::from([(slice, claimed.clone())]);
             // Its power may be gone again.
             let Ok(found) =
@@ -162,8 +162,8 @@ impl Sim {
     fn holds_no_more_than(&mut self, node: NodeId, store: &Store) {
         let (received, reconciled) = (store.received(), store.saved_reconciled());
         for ((_, slice), (held, _)) in self.oracle.held.iter_mut().filter(|((holder, _), _)| *holder == node) {
-            let is_there = |name: &MutationName| {
-                let is_settled = |saved: &Reconciled| name.incarnation < saved.floors.of(name.origin);
+            let is_there = |name: &MutationId| {
+                let is_settled = |saved: &Reconciled| name.incarnation < saved.watermarks.of(name.origin);
                 received.get(slice).is_some_and(|set| set.contains(*name))
                     || reconciled.get(slice).is_some_and(is_settled)
             };
@@ -184,7 +184,7 @@ impl Sim {
     }
 
     /// It has everything again that others count on, by its own `placement` version.
-    pub fn rebuilt(&mut self, node: usize, slice: Slice, placement: u64, told: &Told) {
+    pub fn rebuilt(&mut self, node: usize, slice: Slice, placement: u64, reported: &ReportedState) {
         let (node, claimed) = (node_id(node), self.oracle.claimed.get(&slice).copied().unwrap_or_default());
         let replicas = self.holders(slice);
         self.fences.on_copied(node, slice);
@@ -196,19 +196,19 @@ impl Sim {
         self.oracle.withdrawn.remove(&(node, slice));
         self.oracle.entered.remove(&(node, slice));
         let named = self.oracle.names.range((slice, Stamp(i64::MIN))..=(slice, Stamp(i64::MAX)));
-        let (mut held, mut lacking) = (told.set().clone(), None);
+        let (mut held, mut lacking) = (reported.set().clone(), None);
         for (stamp, name) in named.flat_map(|((_, stamp), names)| names.iter().map(move |name| (*stamp, *name))) {
             let is_elsewhere = replicas.iter().any(|other| self.oracle.held(*other, slice, name));
-            if is_elsewhere && name.incarnation < told.floors().of(name.origin) {
+            if is_elsewhere && name.incarnation < reported.watermarks().of(name.origin) {
                 held.add(name);
-            } else if is_elsewhere && stamp <= claimed && !told.lists(name) {
+            } else if is_elsewhere && stamp <= claimed && !reported.lists(name) {
                 lacking = Some(name);
             }
         }
         if let Some(name) = lacking {
             self.fail(format!("{node} is rebuilt without {name:?} of {slice:?}, which was to be everywhere"));
         }
-        self.oracle.held.insert((node, slice), (held, told.set().clone()));
+        self.oracle.held.insert((node, slice), (held, reported.set().clone()));
     }
 
     /// A disk was replaced: nothing that it held or told counts until its node has begun again, without the slices of which it lacks
@@ -232,7 +232,7 @@ impl Sim {
     }
 
     /// A node tells what it has of a slice.
-    pub fn told(&mut self, node: usize, slice: Slice, set: &ReceivedSet) {
+    pub fn reported(&mut self, node: usize, slice: Slice, set: &ReceivedSet) {
         let node = node_id(node);
         if !self.holders(slice).contains(&node) || self.oracle.entered.contains_key(&(node, slice)) {
             return;
@@ -264,7 +264,7 @@ impl Sim {
         self.holders(slice).into_iter().filter(|holder| self.oracle.is_intact(*holder, slice)).collect()
     }
 
-    fn is_held_by_another(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
+    fn is_held_by_another(&self, node: NodeId, slice: Slice, name: MutationId) -> bool {
         self.holders(slice).into_iter().any(|other| other != node && self.oracle.held(other, slice, name))
     }
 
@@ -281,7 +281,7 @@ impl Sim {
         }
         let replicas = self.intact_holders(slice);
         let range = (slice, Stamp(before.0 + 1))..=(slice, through);
-        let holders_of = |name: &MutationName| {
+        let holders_of = |name: &MutationId| {
             replicas.iter().copied().filter(|replica| self.oracle.held(*replica, slice, *name)).collect::<Vec<_>>()
         };
         let partly = self.oracle.names.range(range).flat_map(|(_, names)| names).find_map(|name| {
@@ -297,12 +297,12 @@ impl Sim {
     }
 }
 
-fn names(set: &ReceivedSet) -> Vec<MutationName> {
+fn names(set: &ReceivedSet) -> Vec<MutationId> {
     let runs = set.runs().flat_map(|(origin, incarnation, intervals)| {
         intervals.iter().map(move |interval| (origin, incarnation, interval.first..=interval.last))
     });
     runs.flat_map(|(origin, incarnation, sequences)| {
-        sequences.map(move |sequence| MutationName { origin, incarnation, sequence })
+        sequences.map(move |sequence| MutationId { origin, incarnation, sequence })
     })
     .collect()
 }

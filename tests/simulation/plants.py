@@ -74,9 +74,11 @@ PLANTS = [
         "let lateness_us = i64::from(if crate::planted(7) { 0 } else { spec.lateness_s })")]),
     (8, "a replica that has told nothing does not hold back what is reconciled", [(
         "src/storage/received/exchange/slice.rs",
-        "        told.map(|told| Some(told?.above(floors))).collect()",
-        "        if crate::planted(8) {\n            return Some(told.flatten().map(|told| told.above(floors)).collect());\n        }\n"
-        "        told.map(|told| Some(told?.above(floors))).collect()"), (
+        "        reported.map(|reported| Some(reported?.above(watermarks))).collect()",
+        "        if crate::planted(8) {\n"
+        "            return Some(reported.flatten().map(|reported| reported.above(watermarks)).collect());\n"
+        "        }\n"
+        "        reported.map(|reported| Some(reported?.above(watermarks))).collect()"), (
         "src/storage/received/exchange/mod.rs",
         "and_then(|peer| peer.closed).unwrap_or(Stamp(i64::MIN));",
         "and_then(|peer| peer.closed)\n"
@@ -109,10 +111,10 @@ PLANTS = [
         "let base = known.map_or(0, |known| known.acked);",
         "let base = known.map_or(0, |known| if crate::planted(14) { self.number - 1 } else { known.acked });")]),
     (15, "the clock's ceiling is not kept over a restart", [(
-        "src/storage/received/namer.rs",
-        "        let (last, step_us) = (ceiling.max(seen), CEILING_STEP_US);\n",
-        "        let ceiling = if crate::planted(15) { Stamp(0) } else { ceiling };\n"
-        "        let (last, step_us) = (ceiling.max(seen), CEILING_STEP_US);\n")]),
+        "src/storage/received/id_allocator.rs",
+        "        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);\n",
+        "        let clock_bound = if crate::planted(15) { Stamp(0) } else { clock_bound };\n"
+        "        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);\n")]),
     (16, "a hint whose answer is lost counts as delivered", [(
         "src/cluster/hints/delivery.rs",
         "        let State::Sent(hint) = std::mem::replace",
@@ -188,7 +190,7 @@ PLANTS = [
         "        if crate::planted(28) {\n            return self.closed_through;\n        }\n"
         "        let before = |group: &Unsettled| Stamp")]),
     (29, "what a client has seen does not move the clock", [(
-        "src/storage/received/namer.rs",
+        "src/storage/received/id_allocator.rs",
         "        self.last = self.last.max(stamp);\n        Ok(())",
         "        if !crate::planted(29) {\n            self.last = self.last.max(stamp);\n        }\n        Ok(())")]),
     (30, "a new file's directory is not synced before the manifest lists it", [(
@@ -444,9 +446,12 @@ PLANTS = [
     (122, "a source takes its mutation IDs after the snapshot", [(
         "src/cluster/repair/stream/source.rs",
         "        let state = (self.local.state)();\n        let tables =",
-        "        for (vnode, (told, _)) in vnodes.iter_mut().filter(|_| crate::planted(122)) {\n"
-        "            *told = Told::new(store.received_of(self.slice(*vnode)), told.floors().clone());\n        }\n"
-        "        let state = (self.local.state)();\n        let tables =")]),
+        "        for (vnode, (reported, _)) in vnodes.iter_mut().filter(|_| crate::planted(122)) {\n"
+        "            *reported = ReportedState::new(store.received_of(self.slice(*vnode)), "
+        "reported.watermarks().clone());\n"
+        "        }\n"
+        "        let state = (self.local.state)();\n"
+        "        let tables =")]),
     (123, "a new holder does not clear its leftovers", [(
         "src/storage/store/replication/withdraw.rs",
         "        let withdrawn = self.memory.withdrawn.load_full();\n        let placement_of =",

@@ -47,7 +47,7 @@ impl Node {
         let through = process.store.close_through(promised);
         for (slice, set) in process.store.replication_state().take_grown() {
             process.exchange.own_changed(slice, &set, now);
-            sim.told(at, slice, &set);
+            sim.reported(at, slice, &set);
         }
         process.exchange.close(through);
         for peer in sim.network.peers(at) {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Level, Member, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, Timestamps, Vnode, VnodeBits};
-use trefoil_storage::received::namer::CLOSED_BEHIND_US;
+use trefoil_storage::received::id_allocator::CLOSED_BEHIND_US;
 use uuid::Uuid;
 
 use super::cluster::SETTLING_US;
@@ -288,6 +288,6 @@ pub fn member(at: usize, (region, zone): (u16, u16)) -> Member {
 pub fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
     let members = places.iter().enumerate().map(|(at, place)| member(at, *place)).collect();
     let vnode_bits = VnodeBits::new(VNODE_BITS).unwrap();
-    let birth = Birth { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members };
-    birth_at(&birth, level).unwrap()
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members };
+    initial_state(&bootstrap, level).unwrap()
 }

@@ -13,9 +13,9 @@ use trefoil_cluster::requests::Stamper;
 use trefoil_cluster::topology::lost_while_withdrawn;
 use trefoil_model::{Class, Error, NodeId, Result, Stamp};
 use trefoil_storage::received::Slice;
-use trefoil_storage::received::exchange::Greeted;
+use trefoil_storage::received::exchange::HandshakeReply;
+use trefoil_storage::received::id_allocator::{HybridClock, MutationIdAllocator, Tick};
 use trefoil_storage::received::lagged::LaggedWatermarks;
-use trefoil_storage::received::namer::{HybridClock, Namer, Tick};
 use trefoil_storage::store::{Store, StoreOptions};
 use trefoil_storage::vfs::Vfs;
 
@@ -42,43 +42,43 @@ const AGAIN_US: u64 = 50_000;
 pub struct Starting {
     store: Store,
     /// The ceiling of the clock, as the disk has it.
-    ceiling: Stamp,
-    greeted: Vec<(NodeId, Greeted)>,
+    clock_bound: Stamp,
+    replied: Vec<(NodeId, HandshakeReply)>,
 }
 
 impl Cluster {
     /// A node opens its disk, and greets the others unless it was never one of them.
     pub fn start(&mut self, node: usize) {
         if self.nodes[node].open(&mut self.sim) {
-            self.greet(node);
+            self.handshake(node);
         }
     }
 
-    pub fn greet(&mut self, node: usize) {
-        let is_new = self.nodes[node].starting.as_ref().is_none_or(|starting| starting.ceiling == Stamp(0));
-        let mut greeted = Vec::new();
+    pub fn handshake(&mut self, node: usize) {
+        let is_new = self.nodes[node].starting.as_ref().is_none_or(|starting| starting.clock_bound == Stamp(0));
+        let mut replied = Vec::new();
         for peer in self.sim.network.peers(node).filter(|_| !is_new) {
             if self.sim.network.is_passable(node, peer) {
-                let answer = self.nodes[peer].answer_greeting(&mut self.sim, node_id(node));
-                greeted.extend(answer.map(|answer| (node_id(peer), answer)));
+                let answer = self.nodes[peer].answer_handshake(&mut self.sim, node_id(node));
+                replied.extend(answer.map(|answer| (node_id(peer), answer)));
             }
         }
         // One answer is enough for a start. But what the only other holder of a write knows nobody tells while that is away, so of a disk
         // that is an older one all others must be asked (docs/guarantees.md).
-        let can_tell = greeted.iter().filter(|(_, greeted)| greeted.report.is_some()).count();
+        let can_tell = replied.iter().filter(|(_, replied)| replied.report.is_some()).count();
         // A spare cannot tell. A node whose owners have all left would learn of the present ones.
         let owners: Vec<NodeId> = self.sim.metadata.latest().ring().routed_owners().into_values().flatten().collect();
-        let is_told = match self.sim.damaged == Some(node) {
+        let is_reported = match self.sim.damaged == Some(node) {
             true => can_tell + 1 >= self.sim.members().count(),
             false => {
-                greeted.iter().any(|(peer, _)| owners.contains(peer)) || owners.iter().all(|it| *it == node_id(node))
+                replied.iter().any(|(peer, _)| owners.contains(peer)) || owners.iter().all(|it| *it == node_id(node))
             }
         };
         let Some(starting) = &mut self.nodes[node].starting else { return };
-        if !is_told && !is_new {
-            return self.sim.after(AGAIN_US, Event::Greet { node });
+        if !is_reported && !is_new {
+            return self.sim.after(AGAIN_US, Event::Handshake { node });
         }
-        starting.greeted = greeted;
+        starting.replied = replied;
         let delay = self.sim.delay(100, 20_000);
         self.sim.after(delay, Event::Begin { node });
     }
@@ -137,25 +137,25 @@ impl Node {
         if sim.shape.is_archiving {
             store.replication_log().set_archived(Some(Default::default()))?;
         }
-        Ok(Starting { store, ceiling: self.read_ceiling()?, greeted: Vec::new() })
+        Ok(Starting { store, clock_bound: self.read_clock_bound()?, replied: Vec::new() })
     }
 
     /// Tells another node, which starts, what is known of it.
-    fn answer_greeting(&mut self, sim: &mut Sim, from: NodeId) -> Option<Greeted> {
+    fn answer_handshake(&mut self, sim: &mut Sim, from: NodeId) -> Option<HandshakeReply> {
         let heard = self.heard.get(&from).copied().unwrap_or_default();
         match (&mut self.process, &self.starting) {
             (Some(process), _) => {
                 for (slice, set) in process.store.received() {
                     process.exchange.own_changed(slice, &set, trefoil_model::Instant(sim.now_us));
-                    sim.told(self.at, slice, &set);
+                    sim.reported(self.at, slice, &set);
                 }
-                let mut greeted = process.exchange.answer_greeting(from, heard, None);
-                while greeted.rest.is_some() {
-                    assert!(greeted.join(process.exchange.answer_greeting(from, heard, greeted.rest)));
+                let mut replied = process.exchange.answer_handshake(from, heard, None);
+                while replied.rest.is_some() {
+                    assert!(replied.join(process.exchange.answer_handshake(from, heard, replied.rest)));
                 }
-                Some(greeted)
+                Some(replied)
             }
-            (None, Some(_)) => Some(Greeted { clock: heard, ..Greeted::default() }),
+            (None, Some(_)) => Some(HandshakeReply { clock: heard, ..HandshakeReply::default() }),
             (None, None) => None,
         }
     }
@@ -178,7 +178,7 @@ impl Node {
     /// The clock, what no promise of an earlier run exceeded, and the start stamp of this one; none if it cannot be given yet. The
     /// ceiling of the clock is not on the disk yet.
     fn first_stamp(&self, sim: &Sim, starting: &Starting) -> Option<(HybridClock, Stamp, Stamp)> {
-        let reached = starting.greeted.iter().map(|(_, greeted)| greeted.clock).fold(starting.ceiling, Stamp::max);
+        let reached = starting.replied.iter().map(|(_, replied)| replied.clock).fold(starting.clock_bound, Stamp::max);
         let behind_us = sim.shape.settling.closed_behind_us;
         let mut clock = HybridClock::new(reached, starting.store.last_stamp()).closing_behind(behind_us);
         let closed = clock.closed_at_start();
@@ -197,13 +197,13 @@ impl Node {
         starting: Starting,
         (clock, closed, start): (HybridClock, Stamp, Stamp),
     ) -> Result<Process> {
-        let Starting { store, ceiling, greeted } = starting;
+        let Starting { store, clock_bound, replied } = starting;
         let (identity, now) = (self.identity(sim), trefoil_model::Instant(sim.now_us));
-        let namer = Namer::new(self.id(), start)?;
-        let mut exchange = replication::start(self, namer.incarnation(), closed, &store, sim)?;
-        let mut lost = lost_while_withdrawn(&self.state, &store.withdrawn(), &greeted, ceiling);
-        for (from, greeted) in greeted {
-            for (slice, placement) in exchange.take_greeting(from, greeted, ceiling, now) {
+        let id_allocator = MutationIdAllocator::new(self.id(), start)?;
+        let mut exchange = replication::start(self, id_allocator.incarnation(), closed, &store, sim)?;
+        let mut lost = lost_while_withdrawn(&self.state, &store.withdrawn(), &replied, clock_bound);
+        for (from, replied) in replied {
+            for (slice, placement) in exchange.take_handshake_reply(from, replied, clock_bound, now) {
                 let highest = lost.entry(slice).or_default();
                 *highest = placement.max(*highest);
             }
@@ -216,7 +216,7 @@ impl Node {
             store.ownership().withdraw(&lost)?;
         }
         // Not before what is lost is withdrawn: a disk that was set back is known by its ceiling, and the node may end in between.
-        self.write_ceiling(clock.ceiling())?;
+        self.write_clock_bound(clock.clock_bound())?;
         // A start that fails before this point has shown its timestamp to nobody.
         self.gave(sim, start);
         let is_lacking =
@@ -230,8 +230,8 @@ impl Node {
             watermarks,
             store,
             bits: identity.vnode_bits,
-            incarnation: namer.incarnation(),
-            stamper: Rc::new(Stamper::new(clock, namer)),
+            incarnation: id_allocator.incarnation(),
+            stamper: Rc::new(Stamper::new(clock, id_allocator)),
             exchange,
             batch_hold: Default::default(),
             hints: hints::open_all(&vfs, identity)?,
@@ -257,7 +257,7 @@ impl Node {
         let sets = process.store.received();
         sim.came_back(self.at, &process.store);
         self.process = Some(process);
-        sets.iter().for_each(|(slice, set)| sim.told(self.at, *slice, set));
+        sets.iter().for_each(|(slice, set)| sim.reported(self.at, *slice, set));
         for peer in sim.network.peers(self.at) {
             let delay = sim.delay(1_000, 20_000);
             sim.after(delay, Event::Connect { node: self.at, peer });
@@ -266,7 +266,7 @@ impl Node {
         sim.after(delay, Event::Learn { node: self.at });
         for (timer, within_us) in [
             (Timer::Ping, 1_000_000),
-            (Timer::Ceiling, 500_000),
+            (Timer::ClockBound, 500_000),
             (Timer::Flush, sim.shape.flush_us),
             (Timer::Compact, sim.shape.settling.compact_us),
             (Timer::Report, sim.shape.report_us),

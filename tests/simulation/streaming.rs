@@ -10,7 +10,7 @@ use trefoil_cluster::repair::stream::{
     Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
 };
 use trefoil_model::{Durability, Instant, Stamp};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::received::{ReceivedSet, Slice};
 use trefoil_storage::store::{Adoption, Store};
 use uuid::Uuid;
@@ -180,13 +180,13 @@ impl Node {
 
     fn commit_copy(&mut self, sim: &mut Sim, copied: Copied) -> trefoil_model::Result<()> {
         let what = if copied.is_learner { "slices learned" } else { "slices streamed after a loss" };
-        for Adoption { slice, told, purged } in copied.commit(&self.running().store)? {
-            self.running().exchange.rebuilt(slice, told.clone(), purged, Instant(sim.now_us));
+        for Adoption { slice, reported, purged } in copied.commit(&self.running().store)? {
+            self.running().exchange.rebuilt(slice, reported.clone(), purged, Instant(sim.now_us));
             self.running().watermarks.include_purged(slice, purged);
             self.unsure_copies.retain(|(unsure, _)| *unsure != slice);
             sim.count(what);
-            sim.note(|| format!("n{} has copied {slice:?} with {told:?}, purged {purged:?}", self.at));
-            sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
+            sim.note(|| format!("n{} has copied {slice:?} with {reported:?}, purged {purged:?}", self.at));
+            sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &reported);
             // A backdated write may outlive a later deletion.
             if !sim.shape.is_backdating && sim.oracle.is_intact(self.id(), slice) {
                 self.check_copy(sim, slice, purged, None);
@@ -199,8 +199,8 @@ impl Node {
     pub fn find_unsure_copies(&mut self, sim: &mut Sim, store: &Store) {
         for (slice, placement) in std::mem::take(&mut self.unsure_copies) {
             if !store.withdrawn().contains_key(&slice) && !store.marks().is_foreign(slice) {
-                let floors = store.saved_reconciled().remove(&slice).unwrap_or_default().floors;
-                sim.rebuilt(self.at, slice, placement, &Told::new(store.received_of(slice), floors));
+                let watermarks = store.saved_reconciled().remove(&slice).unwrap_or_default().watermarks;
+                sim.rebuilt(self.at, slice, placement, &ReportedState::new(store.received_of(slice), watermarks));
             }
         }
     }

@@ -12,7 +12,7 @@ use trefoil_model::{
     Vnode, VnodeBits,
 };
 use trefoil_storage::received::exchange::{Exchange, PURGE_AFTER_US};
-use trefoil_storage::received::namer::{CLOSED_BEHIND_US, Namer};
+use trefoil_storage::received::id_allocator::{CLOSED_BEHIND_US, MutationIdAllocator};
 use trefoil_storage::store::Store;
 use trefoil_storage::vfs::Vfs;
 
@@ -51,7 +51,7 @@ pub struct Replica {
     pub store: Store,
     keyspace: KeyspaceId,
     vnode_bits: VnodeBits,
-    namer: Namer,
+    id_allocator: MutationIdAllocator,
     exchange: Exchange,
     /// The purge watermarks that the next save makes durable.
     raising: Vec<(KeyspaceId, Vnode, Stamp)>,
@@ -61,17 +61,17 @@ impl Replica {
     /// Starts at [`START_US`], on a store that has not taken writes before.
     pub fn start(node: &Node) -> Replica {
         let (keyspace, vnode_bits) = (node.keyspace, node.identity.vnode_bits);
-        let namer = Namer::new(NODE, Stamp(START_US)).unwrap();
-        let mut exchange = Exchange::new(NODE, namer.incarnation(), Stamp(0), PURGE_AFTER_US);
+        let id_allocator = MutationIdAllocator::new(NODE, Stamp(START_US)).unwrap();
+        let mut exchange = Exchange::new(NODE, id_allocator.incarnation(), Stamp(0), PURGE_AFTER_US);
         for vnode in (0..vnode_bits.count()).map(Vnode) {
             exchange.place((keyspace, vnode), 1, &[NODE], Instant(0));
         }
-        Replica { store: node.open(), keyspace, vnode_bits, namer, exchange, raising: Vec::new() }
+        Replica { store: node.open(), keyspace, vnode_bits, id_allocator, exchange, raising: Vec::new() }
     }
 
     /// Logs, syncs and inserts one mutation.
     pub fn write(&mut self, mutation: &Mutation, at_us: i64) {
-        let name = self.namer.name(self.keyspace, self.vnode_bits.vnode(mutation.key.token()));
+        let name = self.id_allocator.name(self.keyspace, self.vnode_bits.vnode(mutation.key.token()));
         let record = CheckedRecord::encode(RecordKind::Named(name), self.keyspace, Stamp(at_us), mutation);
         assert!(self.store.begin_append(record.stamp()) < record.stamp(), "the write is below the closed timestamp");
         let mut ends = Vec::new();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_cluster::ddl::{RegionMap, dry_run};
 use trefoil_meta::cql::{Script, Settings};
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, birth_at, encode_table};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Level, Member, encode_table, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, Identity, Liveness, LivenessKind, Mutation, MutationBuilder, PartitionKey, Row,
@@ -46,8 +46,8 @@ pub fn cluster_state(zones: &[&str], vnode_bits: VnodeBits, statements: &[String
         client_address: format!("{zone}:9440"),
     };
     let members = zones.iter().copied().map(member).collect();
-    let birth = Birth { cluster: Uuid::from_u128(1), name: "size".to_owned(), vnode_bits, members };
-    let state = birth_at(&birth, Level::NEWEST).unwrap();
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(1), name: "size".to_owned(), vnode_bits, members };
+    let state = initial_state(&bootstrap, Level::NEWEST).unwrap();
     let settings = Settings { default_timestamps: Timestamps::Any, ..Settings::default() };
     let mut last_id = 0;
     let new_id = || {

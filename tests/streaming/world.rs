@@ -12,13 +12,14 @@ use trefoil_cluster::repair::stream::{
 use trefoil_cluster::repair::{Demand, to_renumber};
 use trefoil_cluster::topology::Duties;
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange,
+    apply, initial_state,
 };
 use trefoil_meta::ring::{Phase, Zone};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
+use trefoil_model::{Identity, Instant, KeyspaceId, Mutation, MutationId, NodeId, Stamp, Table, Vnode, VnodeBits};
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::Reconciled;
+use trefoil_storage::received::reported_state::Reconciled;
 use trefoil_storage::store::digest::{DigestRange, PartitionDigest};
 use trefoil_storage::store::{Adoption, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
@@ -185,8 +186,9 @@ impl World {
         let member =
             |id| Member { zone: zone(id), peer_address: format!("n{id}:1"), client_address: format!("n{id}:2") };
         let (members, vnode_bits) = ((1..SPARE).map(member).collect(), VnodeBits::new(VNODES.ilog2() as u8).unwrap());
-        let birth = Birth { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
-        let mut state = data::create_tables(birth_at(&birth, level).unwrap());
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
+        let mut state = data::create_tables(initial_state(&bootstrap, level).unwrap());
         state.add_node(zone(1), "spare:1".to_owned(), "spare:2".to_owned());
         let has_tiny_blocks = seed.is_multiple_of(2);
         let mut nodes: Vec<Node> =
@@ -269,11 +271,11 @@ impl World {
     }
 
     /// Writes to the model and to `nodes`, under a new ID or as a read repair.
-    pub fn write(&mut self, mutation: &Mutation, nodes: &[u32], has_id: bool) -> Option<MutationName> {
+    pub fn write(&mut self, mutation: &Mutation, nodes: &[u32], has_id: bool) -> Option<MutationId> {
         let vnode = self.state.ring().vnode_bits().vnode(mutation.key.token());
         let sequence = self.sequences.entry(vnode).or_default();
         *sequence += u64::from(has_id);
-        let name = has_id.then_some(MutationName { origin: NodeId(2), incarnation: 1, sequence: *sequence });
+        let name = has_id.then_some(MutationId { origin: NodeId(2), incarnation: 1, sequence: *sequence });
         let repair = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
         let record = CheckedRecord::encode(name.map_or(repair, RecordKind::Named), KEYSPACE, self.clock, mutation);
         nodes.iter().map(|id| self.node(*id)).chain([&self.model]).for_each(|node| node.log(&record).unwrap());
@@ -388,8 +390,8 @@ impl World {
                 Action::Commit(copied) => {
                     let node = self.node_mut(id);
                     let Ok(adoptions) = copied.commit(&node.store) else { break };
-                    for Adoption { slice, told, purged } in adoptions {
-                        node.exchange.rebuilt(slice, told, purged, Instant(0));
+                    for Adoption { slice, reported, purged } in adoptions {
+                        node.exchange.rebuilt(slice, reported, purged, Instant(0));
                     }
                 }
                 Action::Done => break,

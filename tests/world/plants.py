@@ -139,7 +139,7 @@ PLANTS = [
     fault(12, "a cursor moves past changes whose rows could not be read",
           ("src/cluster/feed/gateway/reads.rs", "deliveries.pop_front();\n                self.replica(replica)",
            """let failed = deliveries.pop_front().expect("it was read");
-              if PLANTED { self.vnode(vnode).progress.told.join(&failed.told); }
+              if PLANTED { self.vnode(vnode).progress.reported.join(&failed.reported); }
               self.replica(replica)""")),
 
     fault(13, "reads fail while one of three replicas is down",
@@ -201,11 +201,11 @@ PLANTS = [
     fault(29, "a node continues its counter shards after a clean stop, also from a disk that was rolled back",
           ("server/src/node.rs", "pub use address_book::AddressBook;",
            "@ static KEPT: std::sync::OnceLock<(PathBuf, u64)> = std::sync::OnceLock::new();"),
-          ("server/src/node.rs", "CounterTurns::of_run(rand::random())", """{
+          ("server/src/node.rs", "PartitionQueues::of_run(rand::random())", """{
                 let path = settings.data_directory.join("kept-run");
                 let kept = std::fs::read_to_string(&path).ok().and_then(|text| text.parse::<u64>().ok());
                 drop(std::fs::remove_file(&path));
-                CounterTurns::of_run(KEPT.get_or_init(|| (path, kept.unwrap_or(rand::random()))).1) }"""),
+                PartitionQueues::of_run(KEPT.get_or_init(|| (path, kept.unwrap_or(rand::random()))).1) }"""),
           ("server/src/node.rs", "let stopped = stopped.await;",
            "@ if PLANTED && let Some((path, run)) = KEPT.get() { drop(std::fs::write(path, run.to_string())); }")),
 

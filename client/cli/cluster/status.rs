@@ -464,15 +464,15 @@ mod tests {
             let report = NodeReport { uptime_s, archive: Some(archive), ..NodeReport::default() };
             NodeStatus { report: Some(report), ..NodeStatus::default() }
         };
-        let told = |nodes: &[NodeStatus]| overdue(nodes).unwrap_or_default();
+        let reported = |nodes: &[NodeStatus]| overdue(nodes).unwrap_or_default();
         assert_eq!(overdue(&[node(Some(900), None, 9_000), NodeStatus::default()]), None, "only when asked for");
         assert_eq!(overdue(&[node(Some(50_000), Some(20_000), 60), node(Some(9_000), Some(20_000), 60)]), None);
         assert!(
-            told(&[node(Some(50_000), Some(20_000), 1), node(None, Some(20_000), 90)])
+            reported(&[node(Some(50_000), Some(20_000), 1), node(None, Some(20_000), 90)])
                 .contains("full backup is 50 s old")
         );
         assert!(
-            told(&[node(None, Some(20_000), 1), node(None, Some(20_000), 90)])
+            reported(&[node(None, Some(20_000), 1), node(None, Some(20_000), 90)])
                 .contains("no full backup has completed in 90 s")
         );
         assert_eq!(overdue(&[node(None, Some(20_000), 19)]), None);

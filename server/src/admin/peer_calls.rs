@@ -44,9 +44,10 @@ impl Admin {
     }
 
     /// Answers the handshake of a starting node, which has sent a [`v1::Greeting`].
-    pub fn answer_greeting(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
-        let greeting = v1::Greeting::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(self.cluster.shared.replication.answer_greeting(from, &greeting).encode_to_vec().into())
+    pub fn answer_handshake(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        let handshake_request =
+            v1::Greeting::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(self.cluster.shared.replication.answer_handshake(from, &handshake_request).encode_to_vec().into())
     }
 
     /// Answers a [`v1::BackupCall`], which also carries the calls about drills.
@@ -68,10 +69,10 @@ async fn answer_replication(cluster: &Arc<Cluster>, body: Bytes) -> Result<Bytes
             let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(found.encode_to_vec().into())
         }
-        Some(Call::Told(told)) => {
-            let slice = convert::slice(&told);
+        Some(Call::Told(reported)) => {
+            let slice = convert::slice(&reported);
             let placement = cluster.state().ring().placement(slice.1);
-            let found = cluster.shared.replication.told(placement, slice, || cluster.log.state().epoch()).await;
+            let found = cluster.shared.replication.reported(placement, slice, || cluster.log.state().epoch()).await;
             let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(found.encode_to_vec().into())
         }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use trefoil_cluster::ddl::RegionMap;
 use trefoil_meta::cql::{Script, Settings};
 use trefoil_meta::metadata::{
-    Birth, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, Right, RoleAction, RoleChange, Scope, apply,
-    birth_at,
+    BootstrapRecord, BucketPath, ClusterState, Entry, Epoch, Grant, Level, Member, Right, RoleAction, RoleChange,
+    Scope, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
@@ -25,16 +25,16 @@ fn state() -> ClusterState {
         peer_address: format!("127.0.0.1:{}", 9_001 + 10 * number),
         client_address: format!("127.0.0.1:{}", 9_000 + 10 * number),
     };
-    let seed = Birth {
+    let seed = BootstrapRecord {
         cluster: Uuid::from_bytes([7; 16]),
         name: "c".to_owned(),
         vnode_bits: VnodeBits::new(2).unwrap(),
         members: (0..3).map(member).collect(),
     };
-    let birth = birth_at(&seed, Level::ONE);
+    let bootstrap = initial_state(&seed, Level::ONE);
     let statements = "CREATE KEYSPACE b; CREATE KEYSPACE a; CREATE TABLE b.t (k int PRIMARY KEY); \
                       CREATE TABLE b.s (k int PRIMARY KEY);";
-    let mut state = birth.unwrap();
+    let mut state = bootstrap.unwrap();
     for (index, statement) in trefoil_meta::cql::parse(statements).unwrap().into_iter().enumerate() {
         let epoch = Epoch { generation: 0, index: 2 + index as u64 };
         let entry: Entry = schema::admin::entry(statement);

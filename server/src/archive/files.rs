@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use trefoil_backup::objects::damage::replacement_id;
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
-use trefoil_backup::objects::{Condemned, layout};
+use trefoil_backup::objects::{DeletionList, layout};
 use trefoil_model::Instant;
 use trefoil_s3::{Class, Creation, Source};
 use trefoil_storage::sstable::SstableMeta;
@@ -181,9 +181,9 @@ impl Archive {
 
 /// The keys that a backup must not reuse, each with the ID that determines the suffix of its replacement.
 #[derive(Default)]
-pub(crate) struct CondemnedKeys(BTreeMap<String, Uuid>);
+pub(crate) struct KeysMarkedForDeletion(BTreeMap<String, Uuid>);
 
-impl CondemnedKeys {
+impl KeysMarkedForDeletion {
     /// The suffix under which a file may be relied on: none, unless its plain key is damaged or about to be deleted.
     pub(crate) fn suffix(&self, hash: &[u8; 32]) -> Option<u32> {
         let mut suffix = None;
@@ -199,12 +199,12 @@ impl CondemnedKeys {
 
 impl Archive {
     /// The keys of `files` that are marked for deletion now, and those of damaged objects.
-    pub(crate) async fn condemned(&self, files: &[SstableMeta]) -> Result<CondemnedKeys, StepError> {
+    pub(crate) async fn marked_keys(&self, files: &[SstableMeta]) -> Result<KeysMarkedForDeletion, StepError> {
         let own: Arc<BTreeSet<String>> = Arc::new(files.iter().map(|meta| layout::file(&meta.hash, None)).collect());
         let mut keys = BTreeMap::new();
 
-        for listed in self.bucket.list_all(layout::CONDEMNED).await? {
-            let id = layout::parse_backup(layout::CONDEMNED, &listed.key).and_then(ListId::parse);
+        for listed in self.bucket.list_all(layout::DELETION_LISTS).await? {
+            let id = layout::parse_backup(layout::DELETION_LISTS, &listed.key).and_then(ListId::parse);
             if matches!(id, Some(ListId { partition: Partition::Log(_), .. })) {
                 continue;
             }
@@ -213,20 +213,21 @@ impl Archive {
             // out.
             let Some(found) = self.bucket.find(&listed.key).await? else { continue };
             let own = own.clone();
-            let marked = off_runtime(move || Ok(marks_of(&own, Condemned::decode(&listed.key, &found.bytes)?))).await?;
+            let marked =
+                off_runtime(move || Ok(marks_of(&own, DeletionList::decode(&listed.key, &found.bytes)?))).await?;
             keys.extend(marked);
         }
 
         for key in self.repository.damage().known().await? {
             keys.entry(key).or_insert_with_key(|key| replacement_id(key));
         }
-        Ok(CondemnedKeys(keys))
+        Ok(KeysMarkedForDeletion(keys))
     }
 }
 
 /// The keys of a list that are among the `own` ones, with or without a suffix, each with the list's ID.
-fn marks_of(own: &BTreeSet<String>, list: Condemned) -> Vec<(String, Uuid)> {
-    let Condemned { prune, keys, .. } = list;
+fn marks_of(own: &BTreeSet<String>, list: DeletionList) -> Vec<(String, Uuid)> {
+    let DeletionList { prune, keys, .. } = list;
     let is_own = |key: &String| own.contains(key.split_once('-').map_or(key.as_str(), |(plain, _)| plain));
     keys.into_iter().filter(is_own).map(|key| (key, prune)).collect()
 }

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 use trefoil_backup::archive::{CHUNK_BYTES, End, NextChunk};
-use trefoil_backup::objects::{Listed, PieceHead, layout};
+use trefoil_backup::objects::{Listed, LogChunkHead, layout};
 use trefoil_model::{NodeId, Stamp};
 use trefoil_s3::{Class, Creation};
 use trefoil_storage::commitlog::Position;
@@ -58,7 +58,7 @@ struct Prepared {
 }
 
 struct Encoded {
-    head: PieceHead,
+    head: LogChunkHead,
     body: Bytes,
     object: Listed,
 }
@@ -85,12 +85,12 @@ impl Archive {
     }
 
     /// The number of a node's last log chunk in the bucket.
-    pub(crate) async fn last_piece(&self, node: NodeId) -> Result<Option<u64>, StepError> {
-        Ok(self.repository.last_piece(node, 0).await?)
+    pub(crate) async fn last_chunk(&self, node: NodeId) -> Result<Option<u64>, StepError> {
+        Ok(self.repository.last_chunk(node, 0).await?)
     }
 
     /// The header of a log chunk in the bucket; `None` if there is no such chunk.
-    pub(crate) async fn piece_head(&self, node: NodeId, number: u64) -> Result<Option<PieceHead>, StepError> {
+    pub(crate) async fn chunk_head(&self, node: NodeId, number: u64) -> Result<Option<LogChunkHead>, StepError> {
         match self.repository.head(node, number).await {
             Ok(head) => Ok(Some(head)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -99,10 +99,10 @@ impl Archive {
     }
 
     /// The header of one of this node's chunks; `None` if it is missing or damaged. Damage is recorded.
-    pub(super) async fn own_head(&self, number: u64) -> Result<Option<PieceHead>, StepError> {
-        let head = self.piece_head(self.identity.node, number).await;
+    pub(super) async fn own_head(&self, number: u64) -> Result<Option<LogChunkHead>, StepError> {
+        let head = self.chunk_head(self.identity.node, number).await;
         let is_suspect = matches!(&head, Err(StepError::Bucket(error)) if error.class == Class::Damaged);
-        if is_suspect && self.repository.damage().update(&layout::piece(self.identity.node, number)).await? {
+        if is_suspect && self.repository.damage().update(&layout::chunk(self.identity.node, number)).await? {
             return Ok(None);
         }
         head
@@ -111,19 +111,19 @@ impl Archive {
     /// Reads from the bucket where archiving must continue.
     pub(crate) async fn resume(&self, store: &Arc<Store>) -> Result<End, StepError> {
         let node = self.identity.node;
-        let end = match self.last_piece(node).await? {
+        let end = match self.last_chunk(node).await? {
             // The earlier chunks of a log that has moved are in another bucket, and their numbers stay taken.
             None => {
                 let number = Some(self.first_chunk()).filter(|first| *first > 1).unwrap_or(0);
-                End { number, to: store.log_first(), told: Stamp::default() }
+                End { number, to: store.log_first(), reported: Stamp::default() }
             }
             Some(number) => match self.own_head(number).await? {
-                Some(head) => End { number, to: head.to, told: head.told },
+                Some(head) => End { number, to: head.to, reported: head.reported },
                 // Its end is unknown, so archiving continues as after a gap.
-                None if self.bucket.head(&layout::piece(node, number)).await?.is_some() => {
-                    End { number, to: store.log_first(), told: Stamp::default() }
+                None if self.bucket.head(&layout::chunk(node, number)).await?.is_some() => {
+                    End { number, to: store.log_first(), reported: Stamp::default() }
                 }
-                None => return Err(StepError::PieceGone(number)),
+                None => return Err(StepError::ChunkGone(number)),
             },
         };
         if self.writer.marks.has(Mark::Diverged) {
@@ -202,9 +202,9 @@ impl Archive {
             record_bytes: chunk.range.records.iter().map(|logged| logged.record.bytes().len() as u64).sum(),
             has_more: chunk.has_more,
             encoded: spawn_blocking(move || {
-                let piece = chunk.into_piece(identity, made_at);
-                let (body, object) = piece.encode_listed();
-                Encoded { head: piece.head, body, object }
+                let log_chunk = chunk.into_chunk(identity, made_at);
+                let (body, object) = log_chunk.encode_listed();
+                Encoded { head: log_chunk.head, body, object }
             }),
         })
     }
@@ -224,10 +224,10 @@ impl Archive {
         self.log_growth.lock().on_archived(record_bytes);
         if creation == Creation::AlreadyThere {
             let number = end.number;
-            let head = self.piece_head(self.identity.node, number).await?.ok_or(StepError::PieceGone(number))?;
+            let head = self.chunk_head(self.identity.node, number).await?.ok_or(StepError::ChunkGone(number))?;
             self.check_author(&head).await?;
             self.attempts.lock().clear();
-            self.advance(store, End { number, to: head.to, told: head.told }).await?;
+            self.advance(store, End { number, to: head.to, reported: head.reported }).await?;
             return Ok(creation);
         }
 
@@ -236,12 +236,12 @@ impl Archive {
 
         let states = self.states.clone();
         off_runtime(move || {
-            states.pending.told(archived_states);
+            states.pending.reported(archived_states);
             Ok(())
         })
         .await?;
-        self.counts.pieces.fetch_add(1, Ordering::Relaxed);
-        self.counts.piece_bytes.fetch_add(object.bytes, Ordering::Relaxed);
+        self.counts.chunks.fetch_add(1, Ordering::Relaxed);
+        self.counts.chunk_bytes.fetch_add(object.bytes, Ordering::Relaxed);
 
         // This comes first, so that a driver which learns of the new end also gets the chunk's hash.
         self.summarize(&head, object).await;
@@ -250,7 +250,7 @@ impl Archive {
     }
 
     /// Finds out who has made the chunk that this node was about to create. Fails if the archive is no longer its own.
-    async fn check_author(&self, head: &PieceHead) -> Result<(), StepError> {
+    async fn check_author(&self, head: &LogChunkHead) -> Result<(), StepError> {
         let is_own_attempt = self.attempts.lock().contains(&head.made_at);
         if is_own_attempt {
             return self.writer.set_mark(Mark::Diverged, false).await;
@@ -265,7 +265,7 @@ impl Archive {
         }
 
         // An upload of the previous run may arrive after this one has looked.
-        let is_late = self.counts.pieces.load(Ordering::Relaxed) == 0;
+        let is_late = self.counts.chunks.load(Ordering::Relaxed) == 0;
         if !is_late || self.writer.marks.has(Mark::Diverged) || self.writer.site().lacks(head.to) {
             self.writer.set_mark(Mark::Diverged, true).await?;
             self.foreign_chunk.store(number, Ordering::Relaxed);
@@ -343,10 +343,10 @@ impl Archive {
     /// Whether a log chunk is due: its time has come, the unarchived log fills a chunk, or a backup waits for the
     /// closed timestamp that it would carry.
     pub(crate) fn is_due(&self, store: &Store, next: Instant) -> bool {
-        let told = self.end().map_or(Stamp::default(), |end| end.told);
+        let reported = self.end().map_or(Stamp::default(), |end| end.reported);
         let wanted = Stamp(self.wanted.load(Ordering::Relaxed));
         Instant::now() >= next
             || store.status().log_unarchived_bytes >= CHUNK_BYTES as u64
-            || (wanted > told && store.close_through(Stamp::default()) >= wanted)
+            || (wanted > reported && store.close_through(Stamp::default()) >= wanted)
     }
 }

@@ -89,9 +89,9 @@ pub struct Counts {
     /// The bytes of the files uploaded.
     pub file_bytes: AtomicU64,
     /// The number of log chunks uploaded.
-    pub pieces: AtomicU64,
+    pub chunks: AtomicU64,
     /// The bytes of the log chunks uploaded.
-    pub piece_bytes: AtomicU64,
+    pub chunk_bytes: AtomicU64,
     /// Failures that were retried later: uploads of files and log chunks, and steps of jobs.
     pub failures: AtomicU64,
     /// Ranges of the commit log that were removed before they were archived.
@@ -402,7 +402,7 @@ pub(crate) enum StepError {
     #[error("the bucket refuses conditional writes, which backups need: {0}")]
     Refused(trefoil_s3::Error),
     #[error("log chunk {0} is missing from the bucket")]
-    PieceGone(u64),
+    ChunkGone(u64),
     #[error("{0}")]
     Displaced(String),
     #[error("{0} is unavailable")]

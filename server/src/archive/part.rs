@@ -13,7 +13,7 @@ use trefoil_storage::commitlog::Position;
 use trefoil_storage::snapshot::Snapshot;
 use uuid::Uuid;
 
-use super::files::CondemnedKeys;
+use super::files::KeysMarkedForDeletion;
 use super::{Archive, StepError};
 
 /// The progress of a part.
@@ -91,7 +91,7 @@ impl Archive {
     }
 
     /// The number of the first chunk that a restore from a snapshot with this position and time needs.
-    pub(crate) async fn first_piece(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
+    pub(crate) async fn first_chunk(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
         let mut number = end.number + 1;
         while number > 1 {
             // A missing chunk was pruned. If a damaged chunk is needed after all, the driver finds the gap.
@@ -110,12 +110,12 @@ impl Archive {
         &self,
         backup: Uuid,
         snapshot: &Snapshot,
-        condemned: &CondemnedKeys,
+        marked_keys: &KeysMarkedForDeletion,
         state: &ClusterState,
         now: Stamp,
     ) -> Result<Part, StepError> {
         let end = self.end().ok_or(StepError::LogUnknown)?;
-        let first_piece = self.first_piece(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
-        Ok(part_of(self.identity, backup, snapshot, state, first_piece, |meta| condemned.suffix(&meta.hash), now))
+        let first_chunk = self.first_chunk(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
+        Ok(part_of(self.identity, backup, snapshot, state, first_chunk, |meta| marked_keys.suffix(&meta.hash), now))
     }
 }

@@ -89,13 +89,13 @@ impl Emptiness {
 impl Archive {
     /// Returns the current status of the archive.
     pub fn standing(&self) -> Standing {
-        let told = self.end().map(|end| end.told).filter(|told| told.0 > 0);
+        let reported = self.end().map(|end| end.reported).filter(|reported| reported.0 > 0);
         let up = self.opened.elapsed();
         let newest_age = self.newest.lock().map(age_of);
         let excused = self.emptiness.lock().excuses(newest_age.unwrap_or(up));
 
         Standing {
-            rpo: told.map_or(up, age_of),
+            rpo: reported.map_or(up, age_of),
             rpo_max: self.rpo_max(),
             newest_age,
             newest_age_max: self.settings.every.map(|every| every * BACKUP_AGE_INTERVALS_MAX + excused),

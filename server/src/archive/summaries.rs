@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil_backup::objects::objects::log_summary::LogSummary;
-use trefoil_backup::objects::{Listed, PieceHead};
+use trefoil_backup::objects::{Listed, LogChunkHead};
 
 use super::Archive;
 
@@ -15,7 +15,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Archive {
     /// Adds a chunk that this node has just created.
-    pub(super) async fn summarize(&self, head: &PieceHead, object: Listed) {
+    pub(super) async fn summarize(&self, head: &LogChunkHead, object: Listed) {
         if self.summary.lock().as_ref().is_some_and(|open| open.is_complete() || !open.is_continued_by(head)) {
             self.upload_summary().await;
         }

@@ -92,7 +92,7 @@ impl Hello {
 /// The answer to a [`Hello`]: `1`, hello | `2`, state | `3`, text
 pub(super) enum Introduction {
     Empty(Hello),
-    Born(Box<ClusterState>),
+    Bootstrapped(Box<ClusterState>),
     Refused(String),
 }
 
@@ -100,7 +100,7 @@ impl Introduction {
     pub(super) fn encode(&self) -> Bytes {
         let (kind, body) = match self {
             Introduction::Empty(hello) => (1, hello.encode()),
-            Introduction::Born(state) => (2, state.encode().into()),
+            Introduction::Bootstrapped(state) => (2, state.encode().into()),
             Introduction::Refused(reason) => (3, Bytes::copy_from_slice(reason.as_bytes())),
         };
         [&[kind][..], &body].concat().into()
@@ -110,7 +110,7 @@ impl Introduction {
         let mut reader = Reader::new("bootstrap response", bytes);
         Ok(match reader.u8()? {
             1 => Introduction::Empty(Hello::decode(reader.rest())?),
-            2 => Introduction::Born(Box::new(ClusterState::decode(reader.rest())?)),
+            2 => Introduction::Bootstrapped(Box::new(ClusterState::decode(reader.rest())?)),
             3 => Introduction::Refused(String::from_utf8_lossy(&reader.rest()).into_owned()),
             other => return Err(reader.corrupt(format!("unknown response kind {other}")).into()),
         })

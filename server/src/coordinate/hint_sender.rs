@@ -7,17 +7,17 @@ use trefoil_cluster::hints::{Hint, Place, route};
 use trefoil_model::NodeId;
 
 use super::lane::Lane;
-use crate::hints::Postman;
+use crate::hints::HintSender;
 
 /// The hint sender of a node. All hints for one node use the same lane.
-pub struct LanePostman {
+pub struct LaneHintSender {
     lanes: Vec<Arc<Lane>>,
 }
 
-impl LanePostman {
+impl LaneHintSender {
     /// Sends over these lanes, of which there must be at least one.
-    pub fn new(lanes: Vec<Arc<Lane>>) -> LanePostman {
-        LanePostman { lanes }
+    pub fn new(lanes: Vec<Arc<Lane>>) -> LaneHintSender {
+        LaneHintSender { lanes }
     }
 
     fn lane(&self, target: NodeId) -> &Arc<Lane> {
@@ -25,7 +25,7 @@ impl LanePostman {
     }
 }
 
-impl Postman for LanePostman {
+impl HintSender for LaneHintSender {
     fn can_reach(&self, target: NodeId) -> bool {
         let shared = self.lane(target).shared();
         let is_open = shared.peers.alive().contains(&target) && !shared.peers.health.is_congested(target);

@@ -37,12 +37,12 @@ use crate::{clock, metrics};
 
 /// A node's per-partition queues: those of counters, and those of conditional writes with their Paxos promises.
 #[derive(Default)]
-pub struct CounterTurns(pub(super) CounterLocks<NodeCallers>, pub(super) SerialPartitions<NodeCallers>);
+pub struct PartitionQueues(pub(super) CounterLocks<NodeCallers>, pub(super) SerialPartitions<NodeCallers>);
 
-impl CounterTurns {
+impl PartitionQueues {
     /// For a process whose counter shards derive from the random number `run`.
-    pub(crate) fn of_run(run: u64) -> CounterTurns {
-        CounterTurns(CounterLocks::of_run(run), SerialPartitions::default())
+    pub(crate) fn of_run(run: u64) -> PartitionQueues {
+        PartitionQueues(CounterLocks::of_run(run), SerialPartitions::default())
     }
 }
 

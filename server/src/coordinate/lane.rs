@@ -16,7 +16,7 @@ use trefoil_proto::v1;
 
 use super::entrance::JobQueue;
 use super::group_turns::GroupTurns;
-use super::host::{CounterTurns, LaneHost, NodeCallers};
+use super::host::{LaneHost, NodeCallers, PartitionQueues};
 use super::peer_wire;
 use super::shared::Shared;
 use super::workload::Ledger;
@@ -86,7 +86,7 @@ impl Lane {
         in_flight: &mut InFlight<NodeCallers>,
         call: impl FnOnce(&mut Coordinator<'_, LaneHost<'_>>) -> T,
     ) -> T {
-        let (was_idle, CounterTurns(counters, partitions)) = (in_flight.is_idle(), &self.shared.counters);
+        let (was_idle, PartitionQueues(counters, partitions)) = (in_flight.is_idle(), &self.shared.counters);
         let result =
             self.with_node(|node| call(&mut Coordinator { node, in_flight: &mut *in_flight, counters, partitions }));
 

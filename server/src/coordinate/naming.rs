@@ -2,7 +2,7 @@
 
 use trefoil_cluster::requests::{NoStamp, StampGuard, Stamper};
 use trefoil_model::Stamp;
-use trefoil_storage::received::namer::{ClockAhead, HybridClock, Namer};
+use trefoil_storage::received::id_allocator::{ClockAhead, HybridClock, MutationIdAllocator};
 
 use crate::clock;
 
@@ -11,8 +11,8 @@ pub struct Naming(pub(super) Stamper);
 
 impl Naming {
     /// Issues timestamps from `clock` and IDs from `namer`.
-    pub fn new(clock: HybridClock, namer: Namer) -> Naming {
-        Naming(Stamper::new(clock, namer))
+    pub fn new(clock: HybridClock, id_allocator: MutationIdAllocator) -> Naming {
+        Naming(Stamper::new(clock, id_allocator))
     }
 
     /// See [`Stamper::next`].
@@ -31,7 +31,7 @@ impl Naming {
     }
 
     /// The persisted clock bound.
-    pub(crate) fn ceiling(&self) -> Stamp {
+    pub(crate) fn clock_bound(&self) -> Stamp {
         self.0.bound()
     }
 
@@ -41,17 +41,17 @@ impl Naming {
     }
 
     /// The clock bound that should be persisted now, if any.
-    pub fn ceiling_wanted(&self) -> Option<Stamp> {
+    pub fn clock_bound_wanted(&self) -> Option<Stamp> {
         self.0.wanted_bound(clock::stamp_us)
     }
 
     /// Records that the clock bound is on disk, and how long writing it took.
-    pub fn ceiling_raised(&self, ceiling: Stamp, took_us: u64) {
-        self.0.bound_persisted(ceiling, took_us);
+    pub fn clock_bound_raised(&self, clock_bound: Stamp, took_us: u64) {
+        self.0.bound_persisted(clock_bound, took_us);
     }
 
     /// Records why the clock bound could not be persisted.
-    pub fn ceiling_not_raised(&self, reason: String) {
+    pub fn clock_bound_not_raised(&self, reason: String) {
         self.0.bound_not_persisted(reason);
     }
 

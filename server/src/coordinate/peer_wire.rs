@@ -151,7 +151,7 @@ pub(super) fn decode_reply(peer: NodeId, reply: Option<WireReply>, shared: &Shar
         }
         Some(WireReply::Stale(stale)) => {
             if let Some(epoch) = stale.epoch {
-                shared.peers.told(peer, epoch_from_proto(&epoch));
+                shared.peers.observe_epoch(peer, epoch_from_proto(&epoch));
             }
             Reply::Stale(stale.placement)
         }

@@ -11,7 +11,7 @@ use trefoil_proto::v1;
 
 use super::admission::Admission;
 use super::guardrails::Guardrails;
-use super::host::CounterTurns;
+use super::host::PartitionQueues;
 use super::naming::Naming;
 use crate::archive::Archive;
 use crate::clock;
@@ -58,7 +58,7 @@ pub struct Shared {
     /// Hints for other nodes.
     pub hints: Arc<Hints>,
     /// The queues of counters and of conditional writes.
-    pub counters: CounterTurns,
+    pub counters: PartitionQueues,
     /// The backup archive, if backups are configured.
     pub archive: Option<Arc<Archive>>,
     /// Why this node has stopped taking part in the metadata log, if it has.

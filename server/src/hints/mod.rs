@@ -48,7 +48,7 @@ pub struct HintSettings {
 }
 
 /// The hint sender, which transmits hints to other nodes.
-pub trait Postman: Send + Sync + 'static {
+pub trait HintSender: Send + Sync + 'static {
     /// Whether hints for `target` can be delivered at present.
     fn can_reach(&self, target: NodeId) -> bool;
 
@@ -80,7 +80,7 @@ pub struct Ground {
     /// The identity of the node that stores the hints.
     pub owner: Identity,
     /// The hint sender.
-    pub postman: Arc<dyn Postman>,
+    pub hint_sender: Arc<dyn HintSender>,
 }
 
 /// The hints that a node keeps for others.
@@ -91,7 +91,7 @@ pub struct Hints {
     clock: TrustedClock,
     inbox: Inbox,
     /// The status that the hint thread has last published.
-    told: Mutex<BTreeMap<NodeId, TargetStatus>>,
+    reported: Mutex<BTreeMap<NodeId, TargetStatus>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -100,9 +100,9 @@ impl Hints {
     pub fn new(settings: HintSettings) -> Hints {
         let inbox = Inbox::new(settings.queue_bytes);
         let bytes_per_s = AtomicU64::new(settings.bytes_per_s);
-        let told = Mutex::default();
+        let reported = Mutex::default();
         let thread = Mutex::default();
-        Hints { settings, bytes_per_s, clock: TrustedClock::default(), inbox, told, thread }
+        Hints { settings, bytes_per_s, clock: TrustedClock::default(), inbox, reported, thread }
     }
 
     /// Changes the delivery rate, also for deliveries that are running.
@@ -144,7 +144,7 @@ impl Hints {
 
     /// The status of the hints for each node, as the hint thread has last published it.
     pub fn status(&self) -> BTreeMap<NodeId, TargetStatus> {
-        self.told.lock().clone()
+        self.reported.lock().clone()
     }
 
     /// The number of hints that were dropped since the start because the queue had no room.

@@ -7,7 +7,7 @@ use trefoil_cluster::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, St
 use trefoil_cluster::hints::{Bound, Hint, HintLog, LogOptions, Place};
 use trefoil_model::{Instant, NodeId};
 
-use super::{Ground, HintSettings, Postman};
+use super::{Ground, HintSender, HintSettings};
 use crate::clock::{self, TrustedClock};
 
 /// The most hints, and bytes, that may be sent to one node without an acknowledgement.
@@ -115,7 +115,7 @@ impl Target {
             kept_us: microseconds(settings.kept_s),
             pause_min_us: PAUSE_US.0,
             pause_max_us: PAUSE_US.1,
-            rest_max_us: THROTTLE_MAX_US,
+            throttle_max_us: THROTTLE_MAX_US,
         };
         let delivery = Delivery::new(limits, log.acknowledged());
 
@@ -173,15 +173,15 @@ impl Target {
     }
 
     /// Sends the hints that can be sent. Returns when to call again, unless an event comes first.
-    pub(super) fn drive(&mut self, postman: &dyn Postman, bytes_per_s: u64) -> Option<Instant> {
+    pub(super) fn drive(&mut self, hint_sender: &dyn HintSender, bytes_per_s: u64) -> Option<Instant> {
         self.delivery.set_rate(bytes_per_s);
-        self.status.is_reachable = postman.can_reach(self.node);
+        self.status.is_reachable = hint_sender.can_reach(self.node);
         let reach = if self.status.is_reachable && !self.status.is_paused { Reach::Alive } else { Reach::Away };
         if std::mem::replace(&mut self.reach, reach) != reach && reach == Reach::Alive {
             self.delivery.came_back();
         }
 
-        let wait = self.steps(postman);
+        let wait = self.steps(hint_sender);
         if let Err(error) = self.log.acknowledge(self.delivery.acknowledged()) {
             tracing::warn!(target_node = self.node.0, %error, "cannot remove the files of delivered hints");
         }
@@ -189,13 +189,13 @@ impl Target {
         wait
     }
 
-    fn steps(&mut self, postman: &dyn Postman) -> Option<Instant> {
+    fn steps(&mut self, hint_sender: &dyn HintSender) -> Option<Instant> {
         for _ in 0..STEPS_MAX {
             let now = Now { instant: clock::now(), wall_us: self.trusted.now_us() };
             match self.delivery.step(self.log.end(), self.reach, now) {
                 Step::Wait(until) => return until,
                 Step::Send(place, hint) => {
-                    if let Err(outcome) = postman.send(self.node, place, &hint) {
+                    if let Err(outcome) = hint_sender.send(self.node, place, &hint) {
                         self.outcome(place, outcome);
                     }
                 }

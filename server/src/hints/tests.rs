@@ -13,7 +13,7 @@ use trefoil_model::{Identity, KeyspaceId, NodeId, Vnode, VnodeBits};
 use trefoil_storage::vfs::faulty::FaultyVfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
 
-use super::{Action, Ground, HintSettings, Hints, Postman, TargetStatus};
+use super::{Action, Ground, HintSender, HintSettings, Hints, TargetStatus};
 
 const TARGET: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
@@ -33,12 +33,12 @@ struct Nodes {
 }
 
 /// Answers each hint at once, or not at all.
-struct TestPostman {
+struct TestHintSender {
     nodes: Mutex<Nodes>,
     hints: Mutex<Option<Arc<Hints>>>,
 }
 
-impl Postman for TestPostman {
+impl HintSender for TestHintSender {
     fn can_reach(&self, target: NodeId) -> bool {
         self.nodes.lock().reachable.contains(&target)
     }
@@ -60,7 +60,7 @@ fn number_of(hint: &Hint) -> u64 {
 /// A node that keeps hints; the same directory can be taken up by another run.
 struct Site {
     hints: Arc<Hints>,
-    postman: Arc<TestPostman>,
+    hint_sender: Arc<TestHintSender>,
     vfs: FaultyVfs,
 }
 
@@ -71,11 +71,12 @@ impl Site {
 
     fn on(vfs: FaultyVfs, settings: HintSettings) -> Site {
         let hints = Arc::new(Hints::new(settings));
-        let postman = Arc::new(TestPostman { nodes: Mutex::default(), hints: Mutex::new(Some(hints.clone())) });
+        let hint_sender = Arc::new(TestHintSender { nodes: Mutex::default(), hints: Mutex::new(Some(hints.clone())) });
         let owner = Identity { cluster: uuid::Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::DEFAULT };
-        let ground = Ground { vfs: Arc::new(vfs.clone()), directory: "/hints".into(), owner, postman: postman.clone() };
+        let ground =
+            Ground { vfs: Arc::new(vfs.clone()), directory: "/hints".into(), owner, hint_sender: hint_sender.clone() };
         hints.start(ground).unwrap();
-        Site { hints, postman, vfs }
+        Site { hints, hint_sender, vfs }
     }
 
     fn again(self, settings: HintSettings) -> Site {
@@ -91,15 +92,15 @@ impl Site {
     }
 
     fn answer(&self, outcome: Option<Outcome>) {
-        self.postman.nodes.lock().answer = outcome;
+        self.hint_sender.nodes.lock().answer = outcome;
     }
 
     fn reach(&self, targets: impl IntoIterator<Item = NodeId>) {
-        self.postman.nodes.lock().reachable = targets.into_iter().collect();
+        self.hint_sender.nodes.lock().reachable = targets.into_iter().collect();
     }
 
     fn sent(&self) -> Vec<u64> {
-        self.postman.nodes.lock().sent.iter().map(|(.., number)| *number).collect()
+        self.hint_sender.nodes.lock().sent.iter().map(|(.., number)| *number).collect()
     }
 
     async fn ask(&self, action: Action, target: NodeId) -> TargetStatus {
@@ -142,7 +143,7 @@ async fn the_next_run_delivers_what_is_left() {
     site.until(|_, status| status.written == 400).await;
     site.reach([TARGET]);
     site.until(|site, _| site.sent().len() == 256).await;
-    for (target, place, _) in site.postman.nodes.lock().sent[..100].iter().copied() {
+    for (target, place, _) in site.hint_sender.nodes.lock().sent[..100].iter().copied() {
         site.hints.outcome(target, place, Outcome::Acknowledged);
     }
     site.until(|_, status| status.delivered == 100).await;

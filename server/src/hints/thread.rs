@@ -133,9 +133,9 @@ impl HintThread<'_> {
             self.open(node);
         }
 
-        let postman = &*self.ground.postman;
+        let hint_sender = &*self.ground.hint_sender;
         let bytes_per_s = self.hints.bytes_per_s.load(Ordering::Relaxed);
-        self.targets.values_mut().filter_map(|target| target.drive(postman, bytes_per_s)).min()
+        self.targets.values_mut().filter_map(|target| target.drive(hint_sender, bytes_per_s)).min()
     }
 
     fn status(&mut self) -> BTreeMap<NodeId, TargetStatus> {
@@ -148,7 +148,7 @@ impl HintThread<'_> {
 
     fn publish_status(&mut self) {
         let status = self.status();
-        *self.hints.told.lock() = status;
+        *self.hints.reported.lock() = status;
     }
 
     fn answer(&mut self, Wanted { action, target, answer }: Wanted) {

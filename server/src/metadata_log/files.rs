@@ -150,11 +150,11 @@ impl Files {
     }
 
     fn retry_on_shortage<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
-        let mut told = false;
+        let mut reported = false;
         loop {
             match write() {
                 Err(error) if error.is_shortage() && self.waits_for_room.load(Ordering::Relaxed) => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut reported, true) {
                         tracing::error!(%error, "cannot write the metadata log; not voting until a retry succeeds");
                     }
                     std::thread::sleep(SHORTAGE_RETRY_PAUSE);

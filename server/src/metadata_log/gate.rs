@@ -100,7 +100,7 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> O
     let own = own_standing(&raft).await?;
     let mut recovery = Recoveries::new(log.id(), own, is_suspect, check.quorum_suffices);
     let mut is_marked = false;
-    let mut pause = gate.timing.birth_retry / 4;
+    let mut pause = gate.timing.bootstrap_retry / 4;
     let mut nudged = Instant::now();
     loop {
         let voters = log.held().state().voter_sets().clone();

@@ -166,7 +166,7 @@ pub struct Timing {
     /// The interval between two requests for newer metadata, while no peer is known to have any.
     pub pull: Duration,
     /// The interval between two rounds of asking the other members during bootstrap.
-    pub birth_retry: Duration,
+    pub bootstrap_retry: Duration,
 }
 
 impl Timing {
@@ -185,7 +185,7 @@ impl Default for Timing {
             election_min: Duration::from_millis(1_500),
             election_max: Duration::from_millis(3_000),
             pull: Duration::from_secs(5),
-            birth_retry: Duration::from_millis(250),
+            bootstrap_retry: Duration::from_millis(250),
         }
     }
 }

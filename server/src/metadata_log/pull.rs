@@ -138,12 +138,12 @@ pub(super) async fn furthest(held: &Held, rpc: &dyn PeerRpc, patience: Duration)
         MetadataUpdate::State(bytes) => ClusterState::decode(bytes).map(|state| state.epoch()),
     };
 
-    let told = answers.into_iter().filter_map(|(peer, answer)| {
+    let reported = answers.into_iter().filter_map(|(peer, answer)| {
         // A peer that gives no answer, or an undecodable one, is ignored.
         let epoch: Result<Epoch> = epoch_of(answer.ok()?);
         Some((peer, epoch.ok()?))
     });
-    told.max_by_key(|(_, epoch)| *epoch).unwrap_or((held.me(), own.epoch()))
+    reported.max_by_key(|(_, epoch)| *epoch).unwrap_or((held.me(), own.epoch()))
 }
 
 /// Adopts the latest state of the members that answer. A cluster's only voter calls this before it leads: if its

@@ -8,7 +8,7 @@ use std::time::Instant;
 use openraft::async_runtime::WatchReceiver;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, ReadPolicy, StorageError};
-use trefoil_meta::metadata::{Birth, Level, Member, Reason, Voters, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Level, Member, Reason, Voters, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::frame::put_frame;
 use trefoil_model::{DropKeyspace, VnodeBits};
@@ -214,8 +214,9 @@ fn seed(zones: &[(&str, &str)]) -> ClusterState {
         client_address: format!("client{number}"),
     });
     let vnode_bits = VnodeBits::new(2).unwrap();
-    let seed = Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members: members.collect() };
-    birth_at(&seed, Level::ONE).unwrap()
+    let seed =
+        BootstrapRecord { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members: members.collect() };
+    initial_state(&seed, Level::ONE).unwrap()
 }
 
 fn directory() -> (MemoryVfs, Files) {
@@ -296,9 +297,9 @@ fn what_is_told_after_a_failed_sync_is_on_the_disk() {
         file.append(&vec![entry(1, 0)]).unwrap();
         vfs.fail_next_sync(seed);
         file.append(&vec![entry(1, 1)]).unwrap_err();
-        let told = reopen(&files).unwrap();
+        let reported = reopen(&files).unwrap();
         vfs.crash(seed);
-        assert_eq!(reopen(&files).unwrap().entries, told.entries, "seed {seed}");
+        assert_eq!(reopen(&files).unwrap().entries, reported.entries, "seed {seed}");
     }
 }
 

@@ -9,7 +9,7 @@ use super::tasks::{Follower, watch_peers};
 use super::{Node, NodeSettings, readiness};
 use crate::admin::Admin;
 use crate::cluster::Cluster;
-use crate::features::clock::timekeeping::{CeilingFile, Timekeeper, keep_raised};
+use crate::features::clock::timekeeping::{ClockBoundFile, Timekeeper, keep_raised};
 use crate::replication::stream_resets::DeferredReset;
 use crate::runtime::erased::{spawn, spawn_on};
 
@@ -17,7 +17,7 @@ impl Node {
     /// Starts the tasks that follow the metadata, the peers and the clock.
     pub(super) fn start_followers(
         &mut self,
-        ceiling: Arc<CeilingFile>,
+        clock_bound: Arc<ClockBoundFile>,
         timekeeper: Timekeeper,
         cluster: Arc<Cluster>,
         live: LiveSettings,
@@ -29,7 +29,7 @@ impl Node {
         self.tasks.push(spawn(watch_peers(self.shared.clone(), self.log.clone())));
         self.tasks.push(spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
         self.tasks.push(spawn(timekeeper.run(self.shared.clone())));
-        self.tasks.push(spawn(keep_raised(ceiling, self.shared.clone())));
+        self.tasks.push(spawn(keep_raised(clock_bound, self.shared.clone())));
 
         self.tasks
             .push(spawn_on(self.runtimes[0].handle(), crate::features::batches::job::replay(self.lanes[0].clone())));

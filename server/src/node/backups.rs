@@ -41,7 +41,7 @@ pub(super) fn with_cluster_defaults(mut settings: NodeSettings, state: &ClusterS
 /// A copy of files has another identity, and a snapshot of a disk is on another device or machine. The directory's lock
 /// then proves that the previous process at the same site has ended.
 pub(super) fn site(vfs: &dyn Vfs, settings: &NodeSettings, store: &Store) -> Site {
-    let address = settings.birth.peer_address.clone();
+    let address = settings.bootstrap.peer_address.clone();
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
     let device = fs::metadata(&settings.store.directory).map(|metadata| metadata.dev()).ok();
     let directory = vfs.file_identity(&settings.store.directory).ok();

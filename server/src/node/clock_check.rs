@@ -16,7 +16,7 @@ use trefoil_model::{NodeId, Stamp};
 use trefoil_proto::v1;
 
 use crate::clock;
-use crate::features::clock::timekeeping::{CeilingFile, Timekeeper};
+use crate::features::clock::timekeeping::{ClockBoundFile, Timekeeper};
 use crate::net::rpc::PeerRpc;
 
 /// How far ahead the clock may be at a start, in microseconds. The closed timestamps that the node then issues still
@@ -34,20 +34,20 @@ pub(super) async fn start_clock(
     rpc: &dyn PeerRpc,
     ring: &Ring,
     own: NodeId,
-    file: &CeilingFile,
+    file: &ClockBoundFile,
 ) -> trefoil_model::Result<Timekeeper> {
-    let ceiling = file.read()?;
-    wait(rpc, ring, own, ceiling).await;
-    Ok(Timekeeper::open(file, ceiling))
+    let clock_bound = file.read()?;
+    wait(rpc, ring, own, clock_bound).await;
+    Ok(Timekeeper::open(file, clock_bound))
 }
 
 /// Waits while this node's clock is far ahead of those of the nodes that answer. `ceiling` is its persisted clock bound.
-async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, ceiling: Stamp) {
+async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, clock_bound: Stamp) {
     loop {
         let others: Vec<NodeId> = ring.members().map(|node| node.id).filter(|id| *id != own).collect();
         let answers = join_all(others.into_iter().map(|node| ahead_us(rpc, node))).await;
         let offsets: Vec<i64> = answers.into_iter().flatten().collect();
-        let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(ceiling.0)) else { return };
+        let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(clock_bound.0)) else { return };
 
         tracing::error!(
             ahead_ms = off_us / 1_000,

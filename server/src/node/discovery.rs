@@ -50,7 +50,7 @@ struct Discovery {
 
 /// Starts the task, which ends when the result is dropped.
 pub(super) fn start(settings: &NodeSettings, port: &Arc<PeerPort>, rpc: &Arc<AddressBook>) -> JoinSet<()> {
-    let initial_members = settings.birth.initial_members.iter().map(|member| member.address.clone()).collect();
+    let initial_members = settings.bootstrap.initial_members.iter().map(|member| member.address.clone()).collect();
     let discovery = Discovery { port: port.clone(), rpc: rpc.clone(), seeds: settings.seeds.clone(), initial_members };
     if let Some(cql) = &settings.cql {
         discovery.addresses().set_own_cql(cql.advertised.clone());

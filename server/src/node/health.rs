@@ -8,14 +8,14 @@ use trefoil_cluster::liveness::probation::{OwnCondition, Succession};
 use super::AddressBook;
 use crate::clock;
 use crate::coordinate::Shared;
-use crate::features::clock::timekeeping::CeilingFile;
+use crate::features::clock::timekeeping::ClockBoundFile;
 use crate::features::status::admin::availability::cut_off;
 use crate::metadata_log::{MetadataLog, RaftLog};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped. The clock bound is rewritten every second, so it shows a hung disk on an idle node too.
-pub(super) async fn watch(shared: Arc<Shared>, log: Arc<RaftLog>, bound: Arc<CeilingFile>, rpc: Arc<AddressBook>) {
+pub(super) async fn watch(shared: Arc<Shared>, log: Arc<RaftLog>, bound: Arc<ClockBoundFile>, rpc: Arc<AddressBook>) {
     let health = &shared.peers.health;
     let mut succession = Succession::default();
     let mut ticks = clock::in_step(INTERVAL);

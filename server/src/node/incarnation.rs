@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Identity, Stamp};
-use trefoil_storage::received::namer::{CEILING_STEP_US_MAX, HybridClock, Namer, Tick};
+use trefoil_storage::received::id_allocator::{CLOCK_BOUND_STEP_US_MAX, HybridClock, MutationIdAllocator, Tick};
 use trefoil_storage::store::Store;
 
 use super::{STOP_POLL_INTERVAL, StartError};
 use crate::clock;
 use crate::coordinate::Naming;
-use crate::features::clock::timekeeping::CeilingFile;
+use crate::features::clock::timekeeping::ClockBoundFile;
 use crate::net::rpc::PeerRpc;
 use crate::replication::{HeardClocks, Replication, ReplicationSettings, handshake};
 
 /// The longest wait for the clock to pass the persisted bound, in microseconds. No crash leaves the bound further ahead.
-const WAIT_MAX_US: i64 = CEILING_STEP_US_MAX;
+const WAIT_MAX_US: i64 = CLOCK_BOUND_STEP_US_MAX;
 
 /// A run that begins ahead of its clock adds a random time up to this, in microseconds. Its incarnation would otherwise
 /// depend on the disk alone, and two starts from one snapshot would assign the same mutation IDs.
@@ -27,7 +27,7 @@ const JITTER_US: i64 = 1_000_000;
 pub(super) struct PreviousRuns<'a> {
     pub(super) identity: Identity,
     pub(super) store: &'a Arc<Store>,
-    pub(super) ceiling: &'a CeilingFile,
+    pub(super) clock_bound: &'a ClockBoundFile,
     pub(super) heard: Arc<HeardClocks>,
 }
 
@@ -47,34 +47,34 @@ impl PreviousRuns<'_> {
         state: &Arc<ClusterState>,
         settings: &ReplicationSettings,
     ) -> Result<StartedRun, StartError> {
-        let PreviousRuns { identity, store, ceiling, heard } = self;
-        let found = ceiling.read()?;
+        let PreviousRuns { identity, store, clock_bound, heard } = self;
+        let found = clock_bound.read()?;
         // A directory without a clock bound has never been used by a node, so no peer knows anything about it.
-        let greeted = match found > Stamp::default() {
-            true => handshake::greet(rpc, state.ring(), identity.node, settings.without_others).await,
+        let replied = match found > Stamp::default() {
+            true => handshake::ask_peers(rpc, state.ring(), identity.node, settings.without_others).await,
             false => Vec::new(),
         };
 
         let known = found.max(heard.of(identity.node));
-        let reached = greeted.iter().map(|(_, greeted)| greeted.clock).fold(known, Stamp::max);
+        let reached = replied.iter().map(|(_, replied)| replied.clock).fold(known, Stamp::max);
         let (mut clock, closed, start) = first_stamp(reached, store.last_stamp(), settings.closed_behind).await;
-        let namer = Namer::new(identity.node, start)?;
-        let incarnation = namer.incarnation();
+        let id_allocator = MutationIdAllocator::new(identity.node, start)?;
+        let incarnation = id_allocator.incarnation();
 
         let replication = Replication::new(identity, incarnation, closed, store.clone(), heard, settings.clone());
-        let replication = handshake::take_in(replication, state, greeted, found).await?;
+        let replication = handshake::take_in(replication, state, replied, found).await?;
 
         // Raise the bound only after lost vnodes are marked as awaiting rebuild: a directory that was rolled back is
         // recognized by its bound, and the node may stop in between.
-        let to = clock.ceiling();
-        raise(&mut clock, ceiling, to)?;
+        let to = clock.clock_bound();
+        raise(&mut clock, clock_bound, to)?;
         // If that write was so slow that much of the bound is used up, raise it again, so that the first writes do not
         // have to wait.
-        if let Some(to) = clock.wants_ceiling(clock::stamp_us()) {
-            raise(&mut clock, ceiling, to)?;
+        if let Some(to) = clock.wants_clock_bound(clock::stamp_us()) {
+            raise(&mut clock, clock_bound, to)?;
         }
 
-        Ok(StartedRun { naming: Naming::new(clock, namer), incarnation, replication })
+        Ok(StartedRun { naming: Naming::new(clock, id_allocator), incarnation, replication })
     }
 }
 
@@ -116,11 +116,11 @@ async fn first_stamp(reached: Stamp, stored: Stamp, behind: Duration) -> (Hybrid
     }
 }
 
-fn raise(hybrid: &mut HybridClock, ceiling: &CeilingFile, to: Stamp) -> trefoil_model::Result<()> {
+fn raise(hybrid: &mut HybridClock, clock_bound: &ClockBoundFile, to: Stamp) -> trefoil_model::Result<()> {
     let began = clock::now();
-    ceiling.write(to)?;
+    clock_bound.write(to)?;
     hybrid.raised(to);
-    hybrid.ceiling_took(clock::now().since_us(began));
+    hybrid.clock_bound_took(clock::now().since_us(began));
     Ok(())
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
     use prost::Message;
-    use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{CreateKeyspace, NodeId, VnodeBits};
     use trefoil_proto::v1;
@@ -151,8 +151,8 @@ mod tests {
 
     impl PeerRpc for Heard {
         fn call(&self, _: NodeId, _: v1::CallKind, _: Bytes, _: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
-            let greeted = v1::Greeted { clock: self.0.0, ..v1::Greeted::default() };
-            async move { Ok(greeted.encode_to_vec().into()) }.boxed()
+            let replied = v1::Greeted { clock: self.0.0, ..v1::Greeted::default() };
+            async move { Ok(replied.encode_to_vec().into()) }.boxed()
         }
 
         fn call_address<'a>(
@@ -173,14 +173,15 @@ mod tests {
             client_address: format!("client-{zone}"),
         };
         let (cluster, vnode_bits) = (uuid::Uuid::from_u128(7), VnodeBits::new(2).unwrap());
-        let seed = Birth { cluster, name: "demo".into(), vnode_bits, members: vec![member("a"), member("b")] };
+        let seed =
+            BootstrapRecord { cluster, name: "demo".into(), vnode_bits, members: vec![member("a"), member("b")] };
         let keyspace = CreateKeyspace {
             name: "all".into(),
             replication: BTreeMap::from([("eu".to_owned(), 2)]),
             if_not_exists: false,
         };
         let epoch = Epoch { generation: 0, index: 2 };
-        let (state, verdict) = apply(&birth_at(&seed, Level::RELEASED).unwrap(), epoch, &Entry::from(keyspace));
+        let (state, verdict) = apply(&initial_state(&seed, Level::RELEASED).unwrap(), epoch, &Entry::from(keyspace));
         verdict.unwrap();
         state
     }
@@ -203,20 +204,20 @@ mod tests {
         };
         let store = Arc::new(Store::open(disk.clone(), options, identity, &crate::node::table_specs(&state)).unwrap());
         memory.create_dir(Path::new("/node")).unwrap();
-        let ceiling = CeilingFile::new(memory.clone(), Path::new("/node"));
+        let clock_bound = ClockBoundFile::new(memory.clone(), Path::new("/node"));
         let heard = Arc::new(HeardClocks::open(memory, Path::new("/node")).unwrap());
-        let (found, told) = (Stamp(clock::wall_us() - 100_000_000), Stamp(clock::wall_us() - 50_000_000));
-        ceiling.write(found).unwrap();
+        let (found, reported) = (Stamp(clock::wall_us() - 100_000_000), Stamp(clock::wall_us() - 50_000_000));
+        clock_bound.write(found).unwrap();
         let begin = async || {
-            let before = PreviousRuns { identity, store: &store, ceiling: &ceiling, heard: heard.clone() };
-            before.begin(&Heard(told), &state, &ReplicationSettings::default()).await
+            let before = PreviousRuns { identity, store: &store, clock_bound: &clock_bound, heard: heard.clone() };
+            before.begin(&Heard(reported), &state, &ReplicationSettings::default()).await
         };
         disk.fill();
         assert!(begin().await.is_err(), "the withdrawal is on no disk");
-        assert_eq!(ceiling.read().unwrap(), found);
+        assert_eq!(clock_bound.read().unwrap(), found);
         disk.make_room();
         assert!(begin().await.is_ok());
-        assert!(ceiling.read().unwrap() > told);
+        assert!(clock_bound.read().unwrap() > reported);
         assert_eq!(store.withdrawn().len(), 4, "every vnode that the other node shares");
     }
 

@@ -56,9 +56,9 @@ impl PeerPort {
     }
 
     /// Answers the handshake of a starting node, with as much as this node knows at its own stage of startup.
-    fn answer_greeting(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+    fn answer_handshake(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
         match (self.admin.get(), self.heard.get()) {
-            (Some(admin), _) => admin.answer_greeting(from, body),
+            (Some(admin), _) => admin.answer_handshake(from, body),
             (None, Some(heard)) => Ok(handshake::answer_while_starting(heard, from).encode_to_vec().into()),
             (None, None) => Err(Status::unavailable("this node is starting")),
         }
@@ -141,9 +141,9 @@ impl PeerEvents for LanePort {
         }
     }
 
-    fn told(&self, peer: NodeId, epoch: Epoch) {
+    fn observe_epoch(&self, peer: NodeId, epoch: Epoch) {
         if let Some(lane) = self.port.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
-            lane.shared().peers.told(peer, epoch);
+            lane.shared().peers.observe_epoch(peer, epoch);
         }
     }
 
@@ -160,13 +160,13 @@ impl PeerEvents for LanePort {
         if kind == K::Addresses {
             return self.port.exchange_addresses(body);
         }
-        if kind == K::Greet {
-            return self.port.answer_greeting(from, body);
+        if kind == K::Handshake {
+            return self.port.answer_handshake(from, body);
         }
         if let Some(admin) = self.port.admin.get().filter(|_| kind == K::Certificate) {
             return admin.joins.answer_certificate(from, body).await;
         }
-        if kind == K::Birth {
+        if kind == K::BootstrapRecord {
             certificate::check_request(from, &body)?;
         }
 

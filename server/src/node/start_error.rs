@@ -20,7 +20,7 @@ pub enum StartError {
     },
     /// The node could not establish its identity.
     #[error(transparent)]
-    Birth(#[from] BootstrapError),
+    Bootstrap(#[from] BootstrapError),
     /// The data directory could not be opened.
     #[error(transparent)]
     Core(#[from] trefoil_model::Error),

@@ -54,7 +54,7 @@ async fn cluster_with(
         peer_address: addresses[at].clone(),
         client_address: addresses[at + 3].clone(),
         cql: None,
-        birth: BootstrapConfig {
+        bootstrap: BootstrapConfig {
             cluster: "demo".into(),
             vnode_bits: VnodeBits::new(4).unwrap(),
             peer_address: addresses[at].clone(),
@@ -191,12 +191,12 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         zone: member.zone.clone(),
         initial_members: vec![member],
     };
-    let (desk, vfs, data) = (BootstrapHandler::new(config, None, None), MemoryVfs::new(), Path::new("data"));
+    let (handler, vfs, data) = (BootstrapHandler::new(config, None, None), MemoryVfs::new(), Path::new("data"));
     vfs.create_dir(data).unwrap();
-    let rpc = Arc::new(AddressBook::new(desk.clone(), Default::default()));
-    let log = bootstrap::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
+    let rpc = Arc::new(AddressBook::new(handler.clone(), Default::default()));
+    let log = bootstrap::enter(&handler, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
     log.directory_checked(false, false);
-    let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(desk, Handle::current())) });
+    let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(handler, Handle::current())) });
     assert!(events.hello().is_err(), "it does not serve yet");
     let (_stop, stopped) = watch::channel(false);
     let port = PeerService::new(events, stopped);

@@ -86,7 +86,7 @@ impl Peers {
 
         if let Some(epoch) = &neighbours.lowest_epoch {
             for node in heard {
-                self.told(node, epoch_from_proto(epoch));
+                self.observe_epoch(node, epoch_from_proto(epoch));
             }
         }
     }

@@ -320,7 +320,7 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     }
 
     peers.addresses().learn_from(link.node, hello.address);
-    peers.health.probation().greeted(link.node, hello.incarnation, clock::now());
+    peers.health.probation().record_handshake(link.node, hello.incarnation, clock::now());
     if first.accepts_packed_frames {
         outbox.allow_packed_frames();
     }
@@ -348,7 +348,7 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
 
     let id = peers.connected(link.node);
     if let Some(epoch) = hello.epoch {
-        peers.told(link.node, epoch_from_proto(&epoch));
+        peers.observe_epoch(link.node, epoch_from_proto(&epoch));
     }
     Ok(Receiving {
         id,
@@ -467,7 +467,7 @@ async fn receive(
                 peers.health.reported(link.node, report);
             }
             if let Some(epoch) = ping.epoch {
-                peers.told(link.node, epoch_from_proto(&epoch));
+                peers.observe_epoch(link.node, epoch_from_proto(&epoch));
             }
             if let Some(theirs) = ping.state_hash {
                 peers.agreement().compare(link.node, theirs);

@@ -220,7 +220,7 @@ impl Peers {
     }
 
     /// Records that `node` has reported applying the metadata up to `epoch`.
-    pub fn told(&self, node: NodeId, epoch: Epoch) {
+    pub fn observe_epoch(&self, node: NodeId, epoch: Epoch) {
         let mut epochs = self.epochs.lock();
         let known = epochs.entry(node).or_default();
         if *known < epoch {

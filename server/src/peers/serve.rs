@@ -39,7 +39,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn operations(&self, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue);
 
     /// Records that `peer` has applied the metadata up to `epoch`.
-    fn told(&self, peer: NodeId, epoch: Epoch);
+    fn observe_epoch(&self, peer: NodeId, epoch: Epoch);
 
     /// Handles a replication report, which says which mutations `peer` has.
     fn reported(&self, peer: NodeId, report: Bytes);
@@ -298,7 +298,7 @@ async fn serve_operations<E: PeerEvents>(
                             events.health_reported(peer, report);
                         }
                         if let Some(epoch) = ping.epoch {
-                            events.told(peer, epoch_from_proto(&epoch));
+                            events.observe_epoch(peer, epoch_from_proto(&epoch));
                         }
                     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey,
+    CompactionOptions, Deletion, Direction, Durability, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey,
     ReadCommand, Result, Stamp, TableId, Target, Timestamp,
 };
 use trefoil_storage::store::{Store, StoreOptions, TableSpec};
@@ -134,7 +134,7 @@ pub(super) fn key(number: u64, padding: usize) -> PartitionKey {
 /// A partition tombstone, with `number` as its sequence number and HLC timestamp.
 pub(super) fn record(table: TableId, key: PartitionKey, number: u64) -> CheckedRecord {
     let deletion = Some(Deletion { timestamp: Timestamp(1), ldt_s: 1 });
-    let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: number });
+    let kind = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: number });
     CheckedRecord::encode(kind, KEYSPACE, Stamp(number as i64), &Mutation { deletion, ..Mutation::new(table, key) })
 }
 

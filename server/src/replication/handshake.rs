@@ -27,7 +27,7 @@ use trefoil_meta::ring::Ring;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil_proto::v1;
 use trefoil_storage::received::Slice;
-use trefoil_storage::received::exchange::Greeted;
+use trefoil_storage::received::exchange::HandshakeReply;
 use trefoil_storage::received::report::Report;
 
 use super::heard::HeardClocks;
@@ -55,24 +55,24 @@ pub async fn check_directory(
     rpc: &dyn PeerRpc,
     log: &dyn MetadataLog,
     heard: &HeardClocks,
-    ceiling: Stamp,
+    clock_bound: Stamp,
     without_others: WithoutOthers,
 ) -> trefoil_model::Result<bool> {
     let quorum_suffices = without_others == WithoutOthers::Start;
     // A directory without a clock bound has never been used by a node, so it has reported nothing.
-    if ceiling == Stamp::default() {
+    if clock_bound == Stamp::default() {
         log.directory_checked(false, quorum_suffices);
         return Ok(false);
     }
 
     let own = log.me();
-    let greeted = greet_from(rpc, log.state().ring(), own, without_others, Some(LAST)).await;
+    let replied = ask_peers_from(rpc, log.state().ring(), own, without_others, Some(LAST)).await;
     // The peers' record is saved until the clock bound exceeds it, because the peer that has it may be down by the time
     // that the lost vnodes are marked.
-    let told = greeted.into_iter().map(|(_, greeted)| (own, greeted.clock));
-    heard.learn(told.filter(|(_, clock)| *clock > ceiling))?;
+    let reported = replied.into_iter().map(|(_, replied)| (own, replied.clock));
+    heard.learn(reported.filter(|(_, clock)| *clock > clock_bound))?;
 
-    let is_older = heard.of(own) > ceiling;
+    let is_older = heard.of(own) > clock_bound;
     log.directory_checked(is_older, quorum_suffices);
     Ok(is_older)
 }
@@ -102,23 +102,23 @@ pub async fn learn_metadata(
 
 /// Performs the handshake with every other node that can be reached. It retries until at least one node with data has
 /// answered, unless this node is to start alone or no other node has data.
-pub async fn greet(
+pub async fn ask_peers(
     rpc: &dyn PeerRpc,
     ring: &Ring,
     own: NodeId,
     without_others: WithoutOthers,
-) -> Vec<(NodeId, Greeted)> {
-    greet_from(rpc, ring, own, without_others, None).await
+) -> Vec<(NodeId, HandshakeReply)> {
+    ask_peers_from(rpc, ring, own, without_others, None).await
 }
 
 /// Like `greet`, but asks only about the keyspace vnodes from `begin` on.
-async fn greet_from(
+async fn ask_peers_from(
     rpc: &dyn PeerRpc,
     ring: &Ring,
     own: NodeId,
     without_others: WithoutOthers,
     begin: Option<Slice>,
-) -> Vec<(NodeId, Greeted)> {
+) -> Vec<(NodeId, HandshakeReply)> {
     let others: Vec<NodeId> = ring.members().map(|node| node.id).filter(|id| *id != own).collect();
     // A witness, a spare and a node that is only a learner so far may have no received sets to compare with.
     let owners = ring.owners();
@@ -128,13 +128,13 @@ async fn greet_from(
     let mut is_waiting = false;
     loop {
         let answers = join_all(others.iter().map(|node| ask(rpc, *node, begin))).await;
-        let greeted: Vec<(NodeId, Greeted)> = answers.into_iter().flatten().collect();
+        let replied: Vec<(NodeId, HandshakeReply)> = answers.into_iter().flatten().collect();
         let has_data = |node: &NodeId| owners.contains(node);
-        if greeted.iter().any(|(node, _)| has_data(node))
+        if replied.iter().any(|(node, _)| has_data(node))
             || !others.iter().any(has_data)
             || without_others == WithoutOthers::Start
         {
-            return greeted;
+            return replied;
         }
 
         if !std::mem::replace(&mut is_waiting, true) {
@@ -148,29 +148,29 @@ async fn greet_from(
 }
 
 /// Fetches a node's whole answer for the keyspace vnodes from `begin` on, part by part.
-async fn ask(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<(NodeId, Greeted)> {
-    let mut greeted = ask_part(rpc, node, begin).await?;
-    while let Some(begin) = greeted.rest {
-        if !greeted.join(ask_part(rpc, node, Some(begin)).await?) {
+async fn ask(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<(NodeId, HandshakeReply)> {
+    let mut replied = ask_part(rpc, node, begin).await?;
+    while let Some(begin) = replied.rest {
+        if !replied.join(ask_part(rpc, node, Some(begin)).await?) {
             tracing::info!(peer = node.0, "a peer restarted during the handshake; repeating it");
             return None;
         }
     }
-    Some((node, greeted))
+    Some((node, replied))
 }
 
-async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<Greeted> {
+async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<HandshakeReply> {
     let begin = begin.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
     let body = Bytes::from(v1::Greeting { begin }.encode_to_vec());
-    let answer = rpc.call(node, v1::CallKind::Greet, body, ASK_PATIENCE).await.ok()?;
-    let greeted =
+    let answer = rpc.call(node, v1::CallKind::Handshake, body, ASK_PATIENCE).await.ok()?;
+    let replied =
         read(answer).inspect_err(|reason| tracing::error!(peer = node.0, reason, "cannot decode a handshake response"));
-    greeted.ok()
+    replied.ok()
 }
 
-fn read(answer: Bytes) -> Result<Greeted, String> {
+fn read(answer: Bytes) -> Result<HandshakeReply, String> {
     let answer = v1::Greeted::decode(answer).map_err(|error| error.to_string())?;
-    convert::greeted(answer).map_err(|error| error.to_string())
+    convert::handshake_reply(answer).map_err(|error| error.to_string())
 }
 
 /// The answer of a node that is itself starting. It has only the clock record from that node's disk.
@@ -186,21 +186,21 @@ pub fn answer_while_starting(heard: &HeardClocks, from: NodeId) -> v1::Greeted {
 pub async fn take_in(
     replication: Replication,
     state: &Arc<ClusterState>,
-    greeted: Vec<(NodeId, Greeted)>,
-    ceiling: Stamp,
+    replied: Vec<(NodeId, HandshakeReply)>,
+    clock_bound: Stamp,
 ) -> trefoil_model::Result<Arc<Replication>> {
     let replication = Arc::new(replication);
     let state = state.clone();
     let taking = replication.clone();
-    let taken = off_runtime(move || taking.apply_handshakes(&state, greeted, ceiling)).await;
+    let taken = off_runtime(move || taking.apply_handshakes(&state, replied, clock_bound)).await;
     taken.unwrap_or(Err(trefoil_model::Error::Stopped)).map(|()| replication)
 }
 
 impl Replication {
     /// Answers the handshake of a starting node.
-    pub fn answer_greeting(&self, from: NodeId, greeting: &v1::Greeting) -> v1::Greeted {
+    pub fn answer_handshake(&self, from: NodeId, handshake_request: &v1::Greeting) -> v1::Greeted {
         let heard = self.heard_clocks.of(from);
-        let begin = greeting.begin.as_ref().map(convert::slice);
+        let begin = handshake_request.begin.as_ref().map(convert::slice);
         // The sets of the last report lack writes that were acknowledged since, perhaps also by the starting node.
         let sets = begin.is_none().then(|| self.store.received());
         let now = clock::now();
@@ -209,7 +209,7 @@ impl Replication {
         for (slice, set) in sets.into_iter().flatten() {
             exchange.own_changed(slice, &set, now);
         }
-        let Greeted { clock, remembered, report, rest } = exchange.answer_greeting(from, heard, begin);
+        let HandshakeReply { clock, remembered, report, rest } = exchange.answer_handshake(from, heard, begin);
         drop(exchange);
 
         let encode = |report: Option<Report>| report.map(|report| report.encode()).unwrap_or_default().into();
@@ -222,23 +222,23 @@ impl Replication {
     fn apply_handshakes(
         &self,
         state: &ClusterState,
-        mut greeted: Vec<(NodeId, Greeted)>,
-        ceiling: Stamp,
+        mut replied: Vec<(NodeId, HandshakeReply)>,
+        clock_bound: Stamp,
     ) -> trefoil_model::Result<()> {
         self.take_up(state)?;
 
         let own = self.identity.node;
-        greeted.push((own, Greeted { clock: self.heard_clocks.of(own), ..Greeted::default() }));
-        let mut lost = lost_while_withdrawn(state, &self.store.withdrawn(), &greeted, ceiling);
+        replied.push((own, HandshakeReply { clock: self.heard_clocks.of(own), ..HandshakeReply::default() }));
+        let mut lost = lost_while_withdrawn(state, &self.store.withdrawn(), &replied, clock_bound);
 
-        for (from, greeted) in greeted {
-            let clock = greeted.clock;
-            let less = self.exchange.lock().take_greeting(from, greeted, ceiling, clock::now());
+        for (from, replied) in replied {
+            let clock = replied.clock;
+            let less = self.exchange.lock().take_handshake_reply(from, replied, clock_bound, clock::now());
             if !less.is_empty() {
                 tracing::error!(
                     peer = from.0,
                     vnodes = less.len(),
-                    ahead_ms = clock.0.saturating_sub(ceiling.0).max(0) / 1_000,
+                    ahead_ms = clock.0.saturating_sub(clock_bound.0).max(0) / 1_000,
                     "the data directory lacks writes that this node reported earlier: it is an older copy or \
                      has lost data; rebuilding the affected vnodes"
                 );

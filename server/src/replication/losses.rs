@@ -95,8 +95,8 @@ impl Replication {
 
         let slices = adoptions.iter().map(|adoption| adoption.slice).collect();
         let mut exchange = self.exchange.lock();
-        for Adoption { slice, told, purged } in adoptions {
-            exchange.rebuilt(slice, told, purged, now);
+        for Adoption { slice, reported, purged } in adoptions {
+            exchange.rebuilt(slice, reported, purged, now);
         }
         drop(exchange);
 

@@ -124,7 +124,7 @@ pub struct Counts {
     /// The total size of those reports, in bytes.
     pub report_bytes: AtomicU64,
     /// Keyspace vnodes listed in those reports.
-    pub slices_told: AtomicU64,
+    pub slices_reported: AtomicU64,
     /// Records that were refused because they came too late.
     pub too_late: AtomicU64,
     /// Records that were fetched from another replica's log.

@@ -162,7 +162,7 @@ mod tests {
 
     use trefoil_cluster::ddl::{RegionMap, dry_run};
     use trefoil_meta::cql::{Script, Settings};
-    use trefoil_meta::metadata::{Birth, Entry, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{Stamp, VnodeBits};
     use uuid::Uuid;
@@ -186,8 +186,9 @@ mod tests {
     fn healthy() -> ClusterState {
         let zone = Zone { region: "r".into(), name: "a".into() };
         let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
-        let first = birth_at(&birth, Level::RELEASED).unwrap();
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+        let first = initial_state(&bootstrap, Level::RELEASED).unwrap();
         after(&first, "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'any'")
     }
 
@@ -231,10 +232,11 @@ mod tests {
             client_address: format!("{region}:2"),
         };
         let members = vec![member("eu"), member("us")];
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
         let schema = "CREATE KEYSPACE far WITH replication = {'us': 1}; CREATE TABLE far.t (a int PRIMARY KEY); \
                       CREATE KEYSPACE near WITH replication = {'eu': 1}";
-        let state = &after(&birth_at(&birth, Level::RELEASED).unwrap(), schema);
+        let state = &after(&initial_state(&bootstrap, Level::RELEASED).unwrap(), schema);
         let is_alive = |node| node == NodeId(1);
         let held = BatchHold::default().held(state, is_alive, Instant(0));
         assert!(held.contains(&state.schema().keyspace_named("near").unwrap().id));

@@ -4,11 +4,11 @@
 use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use trefoil_cluster::coordinator::FailureReason;
-use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
-use trefoil_model::{CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode};
+use trefoil_model::{CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationId, PartitionKey, TableId, Vnode};
 use trefoil_storage::received::report::{ReportNumber, SliceReport};
-use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets};
 use trefoil_storage::vfs::memory::MemoryVfs;
 
@@ -24,8 +24,8 @@ fn replication(store: &Arc<Store>, closed: i64) -> Replication {
     Replication::new(identity(), 1, Stamp(closed), store.clone(), Arc::new(heard), ReplicationSettings::default())
 }
 
-fn name(sequence: u64) -> MutationName {
-    MutationName { origin: OTHER, incarnation: 7, sequence }
+fn name(sequence: u64) -> MutationId {
+    MutationId { origin: OTHER, incarnation: 7, sequence }
 }
 
 /// A record of a table that is not there: it is received without effect.
@@ -53,13 +53,13 @@ fn report(number: u64, sequences: impl IntoIterator<Item = u64>) -> Bytes {
     for sequence in sequences {
         set.add(name(sequence));
     }
-    let told = Some(Told::new(set, Floors::default()));
+    let reported = Some(ReportedState::new(set, IncarnationWatermarks::default()));
     let report = Report {
         number: ReportNumber { incarnation: 7, number },
         base: 0,
         acked: None,
         closed_through: Stamp(0),
-        slices: vec![(slice(), SliceReport { placement: 1, told })],
+        slices: vec![(slice(), SliceReport { placement: 1, reported })],
     };
     report.encode().into()
 }
@@ -111,7 +111,7 @@ fn data_without_a_name_is_refused_once_later_deletions_may_be_gone() {
     let store = store();
     store
         .replication_state()
-        .save_reconciled(&[(slice(), Reconciled { through: Stamp(80), floors: Floors::default() })])
+        .save_reconciled(&[(slice(), Reconciled { through: Stamp(80), watermarks: IncarnationWatermarks::default() })])
         .unwrap();
     store.purge_rules().raise_purged_through(&[(slice().0, slice().1, Stamp(50))]).unwrap();
     let replication = replication(&store, 100);
@@ -164,8 +164,11 @@ fn cluster(entries: &[Entry]) -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let member = Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() };
     let (cluster, vnode_bits) = (identity().cluster, identity().vnode_bits);
-    let mut state =
-        birth_at(&Birth { cluster, name: "demo".into(), vnode_bits, members: vec![member] }, Level::NEWEST).unwrap();
+    let mut state = initial_state(
+        &BootstrapRecord { cluster, name: "demo".into(), vnode_bits, members: vec![member] },
+        Level::NEWEST,
+    )
+    .unwrap();
     for entry in entries {
         let epoch = Epoch { index: state.epoch().index + 1, ..state.epoch() };
         let (next, verdict) = apply(&state, epoch, entry);
@@ -203,14 +206,14 @@ async fn a_call_that_is_given_up_answers_for_no_other() {
 fn nothing_is_kept_of_a_keyspace_that_is_gone() {
     let store = store();
     let replication = replication(&store, 0);
-    let told = |keyspace: u32| {
+    let reported = |keyspace: u32| {
         let mut set = ReceivedSet::default();
         set.add(name(1));
-        let told = Some(Told::new(set, Floors::default()));
-        ((KeyspaceId(keyspace), Vnode(0)), SliceReport { placement: 1, told })
+        let reported = Some(ReportedState::new(set, IncarnationWatermarks::default()));
+        ((KeyspaceId(keyspace), Vnode(0)), SliceReport { placement: 1, reported })
     };
     let number = ReportNumber { incarnation: 7, number: 1 };
-    let slices = vec![told(1), told(2)];
+    let slices = vec![reported(1), reported(2)];
     let report = Report { number, base: 0, acked: None, closed_through: Stamp(0), slices };
     replication.take_in(OTHER, report.encode().into());
     assert!(replication.exchange.lock().behind(0, clock::now()).is_empty(), "neither is placed here");
@@ -225,7 +228,7 @@ fn nothing_is_kept_of_a_keyspace_that_is_gone() {
 async fn whoever_copies_knows_every_table_that_its_source_knows() {
     let (store, later) = (store(), cluster(&[create()]));
     let source = Arc::new(replication(&store, 0));
-    let found = source.told(1, slice(), || later.epoch()).await.unwrap();
+    let found = source.reported(1, slice(), || later.epoch()).await.unwrap();
     let epoch = crate::peers::epoch_from_proto(&found.epoch.unwrap());
     let own = ArcSwap::from_pointee(cluster(&[]));
     assert!(wait_for_epoch(&own, epoch).await.is_err());
@@ -244,7 +247,7 @@ fn a_starting_node_learns_of_writes_since_the_last_report() {
     store.append(std::slice::from_ref(&record), &mut ends).unwrap();
     store.sync().unwrap();
     store.insert(&record, ends[0]).unwrap();
-    let answer = replication.answer_greeting(OTHER, &Default::default());
+    let answer = replication.answer_handshake(OTHER, &Default::default());
     let report = Report::decode(answer.report).unwrap();
-    assert!(report.slices[0].1.told.as_ref().unwrap().lists(name(1)), "{report:?}");
+    assert!(report.slices[0].1.reported.as_ref().unwrap().lists(name(1)), "{report:?}");
 }

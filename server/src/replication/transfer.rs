@@ -41,7 +41,7 @@ pub(crate) async fn wait_for_epoch(cluster: &ArcSwap<ClusterState>, epoch: Epoch
 impl Replication {
     /// Reports this node's mutation IDs of a keyspace vnode to another replica, before that replica reads the data.
     /// `epoch` returns the epoch of this node's metadata.
-    pub async fn told(
+    pub async fn reported(
         self: &Arc<Self>,
         placement: u64,
         slice: Slice,
@@ -52,15 +52,15 @@ impl Replication {
         let names = off_runtime(move || store.received_of(slice)).await.unwrap_or_default();
         let found = Found::of(&self.exchange.lock(), slice, names, placement, known_through);
 
-        let mut told = Vec::new();
-        if let Some(names) = found.told {
-            names.encode(&mut told);
+        let mut reported = Vec::new();
+        if let Some(names) = found.reported {
+            names.encode(&mut reported);
         }
 
         Ok(v1::FoundSet {
             placement,
             known_through: known_through.0,
-            told: told.into(),
+            told: reported.into(),
             reconciled: found.reconciled.0,
             purged_through: found.purged.0,
             // The epoch is read last, so that its metadata includes every table that these mutation IDs belong to.

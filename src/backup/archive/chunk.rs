@@ -15,7 +15,7 @@ use trefoil_storage::store::Store;
 use super::batches;
 use super::states::PendingStates;
 use crate::objects::objects::batch_checkpoint::BatchCheckpoint;
-use crate::objects::{Piece, PieceHead, StateAt};
+use crate::objects::{LogChunk, LogChunkHead, StateAt};
 
 /// The approximate size limit of a chunk's records, in bytes.
 pub const CHUNK_BYTES: usize = 16 << 20;
@@ -28,7 +28,7 @@ pub struct End {
     /// The commit log position at which that chunk ends.
     pub to: Position,
     /// The closed timestamp of that chunk.
-    pub told: Stamp,
+    pub reported: Stamp,
 }
 
 /// The contents of the chunk after an [`End`].
@@ -37,7 +37,7 @@ pub struct NextChunk {
     pub end: End,
     /// The records.
     pub range: LogRange,
-    /// The metadata versions. Pass their number to [`PendingStates::told`] after the upload.
+    /// The metadata versions. Pass their number to [`PendingStates::reported_state`] after the upload.
     pub states: Vec<StateAt>,
     /// Whether part of the log before it is lost.
     pub is_after_gap: bool,
@@ -53,7 +53,7 @@ impl NextChunk {
     pub fn read(store: &Store, states: &PendingStates, last: End, drained: Stamp) -> Result<NextChunk> {
         let closed = store.close_through(Stamp::default());
         // A log that has failed is still archived as far as it is durable.
-        let closed = match drained > closed.max(last.told) {
+        let closed = match drained > closed.max(last.reported) {
             true => store.replication_log().sync_through(drained).map_or(closed, |synced| synced.max(closed)),
             false => closed,
         };
@@ -74,9 +74,9 @@ impl NextChunk {
         let (states, until) = states.next();
         let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();
         let is_cut = bytes >= CHUNK_BYTES || range.ends_at_damage;
-        let told = if is_cut { last.told } else { closed.min(until).max(last.told) };
+        let reported = if is_cut { last.reported } else { closed.min(until).max(last.reported) };
 
-        let end = End { number: last.number + 1, to: range.to, told };
+        let end = End { number: last.number + 1, to: range.to, reported };
         Ok(NextChunk { end, range, states, is_after_gap, has_more: is_cut || until < closed, checkpoint: None, level })
     }
 
@@ -92,14 +92,14 @@ impl NextChunk {
     }
 
     /// Converts the chunk into the object to upload.
-    pub fn into_piece(self, identity: Identity, made_at: Stamp) -> Piece {
-        let head = PieceHead {
+    pub fn into_chunk(self, identity: Identity, made_at: Stamp) -> LogChunk {
+        let head = LogChunkHead {
             cluster: identity.cluster,
             node: identity.node,
             number: self.end.number,
             from: self.range.from,
             to: self.end.to,
-            told: self.end.told,
+            reported: self.end.reported,
             made_at,
             records: 0,
             stamps: None,
@@ -107,11 +107,11 @@ impl NextChunk {
             states: self.states,
         };
 
-        let piece = Piece::new(head, &self.range.records, identity.vnode_bits);
-        let piece = match &self.checkpoint {
-            Some(checkpoint) => piece.with_checkpoint(checkpoint),
-            None => piece,
+        let chunk = LogChunk::new(head, &self.range.records, identity.vnode_bits);
+        let chunk = match &self.checkpoint {
+            Some(checkpoint) => chunk.with_checkpoint(checkpoint),
+            None => chunk,
         };
-        if self.level >= Level::SEVEN { piece.with_state_deltas() } else { piece }
+        if self.level >= Level::SEVEN { chunk.with_state_deltas() } else { chunk }
     }
 }

@@ -7,7 +7,8 @@ use trefoil_model::{NodeId, Result, Stamp};
 
 use crate::legacy::{follows_origins, lacks_restored_data};
 use crate::objects::{
-    Chain, Coverage, Holding, Incomplete, Part, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
+    Chain, Coverage, Holding, Incomplete, LogChunkHead, Part, RequiredRegions, Scope, check_regions,
+    completes_partially,
 };
 
 /// The earliest cut that is later than all data in the parts. `None` if there are no parts.
@@ -41,7 +42,7 @@ pub struct Judgement {
 /// that record cluster states.
 /// `chains` has the nodes whose logs reach the cut; those that do not count are removed. `None` if there are no parts.
 pub fn judge(
-    logs: &[(&Part, &[PieceHead])],
+    logs: &[(&Part, &[LogChunkHead])],
     chains: &mut BTreeMap<NodeId, Chain>,
     scope: Scope,
     tag: &str,
@@ -72,7 +73,7 @@ pub fn judge(
 }
 
 /// The vnodes of which a node has a copy at the cut.
-fn holding(part: &Part, heads: &[PieceHead], cut: Stamp) -> Result<Holding> {
+fn holding(part: &Part, heads: &[LogChunkHead], cut: Stamp) -> Result<Holding> {
     let mut holding = Holding::of(part.node, &ClusterState::decode(part.state.clone())?);
     for known in heads.iter().flat_map(|head| &head.states).filter(|known| known.applied_at <= cut) {
         holding.observe(&ClusterState::decode(known.state.clone())?);
@@ -80,7 +81,7 @@ fn holding(part: &Part, heads: &[PieceHead], cut: Stamp) -> Result<Holding> {
     Ok(holding)
 }
 
-fn state_at(logs: &[(&Part, &[PieceHead])], cut: Stamp) -> Result<Option<ClusterState>> {
+fn state_at(logs: &[(&Part, &[LogChunkHead])], cut: Stamp) -> Result<Option<ClusterState>> {
     // A part's state was in force when the part was made, and the cut is later than that.
     let in_parts = logs.iter().map(|(part, _)| &part.state);
     let in_pieces = logs.iter().flat_map(|(_, heads)| *heads).flat_map(|head| &head.states);

@@ -4,7 +4,7 @@ use trefoil_model::{NodeId, Stamp};
 use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 
-use crate::objects::{Chain, Incomplete, Listed, Part, PieceHead};
+use crate::objects::{Chain, Incomplete, Listed, LogChunkHead, Part};
 
 /// The chunks after a part that have been read so far. A chunk takes 48 bytes here, unless it has cluster states.
 pub struct CutLog {
@@ -15,7 +15,7 @@ pub struct CutLog {
     /// The length and hash of each chunk, where they are known.
     pub objects: Vec<Option<Listed>>,
     /// The headers that record cluster states, without their mutation IDs.
-    pub with_states: Vec<PieceHead>,
+    pub with_states: Vec<LogChunkHead>,
     /// The end and the closed timestamp of the last chunk.
     last: Option<(Position, Stamp)>,
     /// The first chunk that does not continue the one before.
@@ -27,7 +27,7 @@ impl CutLog {
     pub fn after(part: &Part) -> CutLog {
         CutLog {
             node: part.node,
-            first: part.first_piece,
+            first: part.first_chunk,
             position: part.position,
             objects: Vec::new(),
             with_states: Vec::new(),
@@ -57,25 +57,25 @@ impl CutLog {
     }
 
     /// Adds the [next](CutLog::next) chunk.
-    pub fn push(&mut self, head: PieceHead, object: Option<Listed>) {
+    pub fn push(&mut self, head: LogChunkHead, object: Option<Listed>) {
         let follows = self.last.map_or(head.from <= self.position, |(to, _)| to == head.from);
         if !follows {
             self.gap = self.gap.or(Some(self.next()));
         }
 
-        self.last = Some((head.to, head.told));
+        self.last = Some((head.to, head.reported));
         self.objects.push(object);
         if !head.states.is_empty() {
-            self.with_states.push(PieceHead { names: ReceivedSets::new(), ..head });
+            self.with_states.push(LogChunkHead { names: ReceivedSets::new(), ..head });
         }
     }
 
     /// The verdict of [`Chain::of`], provided that no chunk was added after one that [reaches](CutLog::reaches) `cut`.
     pub fn chain(&self, cut: Stamp) -> Result<Chain, Incomplete> {
         match self.gap {
-            Some(piece) => Err(Incomplete::Gap { node: self.node, piece }),
-            None if self.reaches(cut) => Ok(Chain { pieces: self.objects.len() }),
-            None => Err(Incomplete::NotClosed { node: self.node, told: self.last.map(|(_, closed)| closed) }),
+            Some(chunk) => Err(Incomplete::Gap { node: self.node, chunk }),
+            None if self.reaches(cut) => Ok(Chain { chunks: self.objects.len() }),
+            None => Err(Incomplete::NotClosed { node: self.node, reported: self.last.map(|(_, closed)| closed) }),
         }
     }
 }

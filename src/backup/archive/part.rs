@@ -7,11 +7,11 @@ use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::sstable::SstableMeta;
 use uuid::Uuid;
 
-use crate::objects::{Part, PieceHead, StoredFile};
+use crate::objects::{LogChunkHead, Part, StoredFile};
 
 /// Whether a chunk has neither records after a snapshot's `position` nor metadata from after it was made. A part's log
 /// starts after the last such chunk.
-pub fn precedes(head: &PieceHead, position: Position, made_at: Stamp) -> bool {
+pub fn precedes(head: &LogChunkHead, position: Position, made_at: Stamp) -> bool {
     head.to <= position && head.made_at < made_at
 }
 
@@ -22,7 +22,7 @@ pub fn part_of(
     backup: Uuid,
     snapshot: &Snapshot,
     state: &ClusterState,
-    first_piece: u64,
+    first_chunk: u64,
     suffix: impl Fn(&SstableMeta) -> Option<u32>,
     now: Stamp,
 ) -> Part {
@@ -33,7 +33,7 @@ pub fn part_of(
         vnode_bits: identity.vnode_bits,
         made_at: now.max(Stamp(snapshot.made_at_us)),
         position: snapshot.position,
-        first_piece,
+        first_chunk,
         highest: snapshot.last_stamp().unwrap_or_default(),
         tables: snapshot.tables.clone(),
         files: snapshot.files.iter().map(|meta| StoredFile { meta: meta.clone(), suffix: suffix(meta) }).collect(),

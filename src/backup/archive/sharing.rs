@@ -81,7 +81,7 @@ impl Mark {
         // uncompared or has a conflict, equal mutation IDs do not imply equal data.
         let is_steady = |slice: &Slice| {
             let has_conflict = state.repairs().conflicts().in_slice(&state, *slice).next().is_some();
-            ring.phase(slice.1) != Phase::Learn && state.names_tell(*slice) && !has_conflict
+            ring.phase(slice.1) != Phase::Learn && state.ids_imply_data(*slice) && !has_conflict
         };
 
         for slice in held.slices().filter(|slice| in_scope.contains(&slice.0) && is_steady(slice)) {

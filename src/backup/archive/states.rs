@@ -6,7 +6,7 @@
 //! first unrecorded one was applied.
 //!
 //! ```text
-//! untold/<number, 16 hex digits>    a log chunk (backup/objects/piece.rs) of this number: one state, no records
+//! untold/<number, 16 hex digits>    a log chunk (backup/objects/log_chunk.rs) of this number: one state, no records
 //! ```
 //!
 //! **Invariant:** a state is on disk before any request is coordinated under it, and stays there until a chunk has
@@ -22,7 +22,7 @@ use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::vfs::Vfs;
 
 use crate::objects::objects::origin::LoadMarker;
-use crate::objects::{Piece, PieceHead, StateAt, layout};
+use crate::objects::{LogChunk, LogChunkHead, StateAt, layout};
 use parking_lot::Mutex;
 
 /// The limit for the encoded states in one chunk, in bytes. A chunk always has room for two: one that was recorded
@@ -102,7 +102,7 @@ impl PendingStates {
         let mut bytes = vec![0; file.len()? as usize];
         file.read_at(&mut bytes, 0)?;
 
-        let head = Piece::decode(&layout::piece(self.identity.node, number), &bytes.into())?.head;
+        let head = LogChunk::decode(&layout::chunk(self.identity.node, number), &bytes.into())?.head;
         match <[StateAt; 1]>::try_from(head.states) {
             Ok([StateAt { applied_at, state }]) if head.cluster == self.identity.cluster => {
                 Ok(Known { number, applied_at, state: ClusterState::decode(state)? })
@@ -151,13 +151,13 @@ impl PendingStates {
     }
 
     fn write(&self, number: u64, applied_at: Stamp, state: &ClusterState) -> Result<()> {
-        let head = PieceHead {
+        let head = LogChunkHead {
             cluster: self.identity.cluster,
             node: self.identity.node,
             number,
             from: Position::default(),
             to: Position::default(),
-            told: Stamp::default(),
+            reported: Stamp::default(),
             made_at: applied_at,
             records: 0,
             stamps: None,
@@ -170,7 +170,7 @@ impl PendingStates {
             self.vfs.remove(&temporary)?;
         }
         let file = self.vfs.create(&temporary)?;
-        file.write_at(&Piece::new(head, &[], self.identity.vnode_bits).encode(), 0)?;
+        file.write_at(&LogChunk::new(head, &[], self.identity.vnode_bits).encode(), 0)?;
         file.sync()?;
         self.vfs.rename(&temporary, &self.path(number))?;
         self.vfs.sync_dir(&self.directory)
@@ -184,19 +184,19 @@ impl PendingStates {
     /// Returns the states for the next chunk, and the limit for its closed timestamp. After that time a state is in
     /// force that the chunk does not record.
     pub fn next(&self) -> (Vec<StateAt>, Stamp) {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let mut bytes = 0;
 
         for Known { applied_at, state, .. } in &self.memory.lock().known {
             let state = StateAt { applied_at: *applied_at, state: state.encode().into() };
             bytes += state.state.len();
-            if bytes > CHUNK_STATE_BYTES_MAX && told.len() >= 2 {
-                return (told, *applied_at);
+            if bytes > CHUNK_STATE_BYTES_MAX && reported.len() >= 2 {
+                return (reported, *applied_at);
             }
-            told.push(state);
+            reported.push(state);
         }
 
-        (told, Stamp(i64::MAX))
+        (reported, Stamp(i64::MAX))
     }
 
     /// The markers of the loads in the pending states. They must be in the bucket before the next chunk is.
@@ -212,7 +212,7 @@ impl PendingStates {
 
     /// Removes the first `count` states, which an uploaded chunk has recorded. The last of them is kept if it has an
     /// unfinished load. Blocks.
-    pub fn told(&self, count: usize) {
+    pub fn reported(&self, count: usize) {
         let mut memory = self.memory.lock();
         let last = count.checked_sub(1).and_then(|last| memory.known.get(last));
         let is_kept = last.is_some_and(|Known { state, .. }| {

@@ -17,7 +17,7 @@ const DROPPED: &str = "the table was dropped, truncated or rewound during the dr
 
 /// Whether a node's archived log is complete up to `at`.
 pub fn has_reached(source: &Source, at: Stamp) -> bool {
-    source.pieces.last().is_some_and(|head| head.told >= at && head.to >= source.part.position)
+    source.chunks.last().is_some_and(|head| head.reported >= at && head.to >= source.part.position)
 }
 
 /// How many replicas of a vnode have a part and a complete log, and how many replicas there are.
@@ -83,7 +83,7 @@ impl Judge<'_> {
         let is_unstable = |slice: Slice| {
             now.ring().placement(slice.1) != at_backup.ring().placement(slice.1)
                 || matches!(now.ring().phase(slice.1), Phase::Learn | Phase::Joint)
-                || !now.names_tell(slice)
+                || !now.ids_imply_data(slice)
         };
         let mut counts = sample.vnodes.iter().map(|vnode| archived_replicas(point, sample, *vnode));
 

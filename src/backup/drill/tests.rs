@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::plan::{offset_of, take};
 use super::{DrillLedger, Finding, Judge, Outcome, Plan, Reference, Scratch, Summary, Verdict, compare, refusal};
-use crate::objects::{Coverage, Part, Piece, PieceHead, Scope};
+use crate::objects::{Coverage, LogChunk, LogChunkHead, Part, Scope};
 use crate::restore::{Findings, Owned, PointInTime, Replay, Source, TableLoad, holds_token};
 use history::{History, NODE};
 
@@ -36,25 +36,25 @@ fn plan(history: &History, ledger: &DrillLedger, disk_bytes: u64) -> Plan {
 }
 
 /// A backup without files whose log has these records, and is closed at `told`.
-fn archive(history: &History, records: &[CheckedRecord], told: Stamp) -> (BTreeMap<NodeId, Source>, Piece) {
+fn archive(history: &History, records: &[CheckedRecord], reported: Stamp) -> (BTreeMap<NodeId, Source>, LogChunk) {
     let (cluster, vnode_bits) = (history.state.cluster(), history.state.ring().vnode_bits());
     let place = |offset| Position { segment: 1, offset };
     let logged: Vec<Logged> =
         records.iter().zip(1..).map(|(record, end)| Logged { end: place(end), record: record.clone() }).collect();
-    let head = PieceHead {
+    let head = LogChunkHead {
         cluster,
         node: NODE,
         number: 1,
         from: place(0),
         to: place(logged.len() as u64),
-        told,
-        made_at: told,
+        reported,
+        made_at: reported,
         records: 0,
         stamps: None,
         names: ReceivedSets::new(),
         states: Vec::new(),
     };
-    let piece = Piece::new(head, &logged, vnode_bits);
+    let chunk = LogChunk::new(head, &logged, vnode_bits);
     let part = Part {
         cluster,
         backup: Uuid::nil(),
@@ -62,7 +62,7 @@ fn archive(history: &History, records: &[CheckedRecord], told: Stamp) -> (BTreeM
         vnode_bits,
         made_at: Stamp::default(),
         position: place(0),
-        first_piece: 1,
+        first_chunk: 1,
         highest: Stamp::default(),
         tables: Vec::new(),
         files: Vec::new(),
@@ -70,7 +70,7 @@ fn archive(history: &History, records: &[CheckedRecord], told: Stamp) -> (BTreeM
         state: Bytes::new(),
         sections: Default::default(),
     };
-    (BTreeMap::from([(NODE, Source { part, pieces: vec![piece.head.clone()], names: ReceivedSets::new() })]), piece)
+    (BTreeMap::from([(NODE, Source { part, chunks: vec![chunk.head.clone()], names: ReceivedSets::new() })]), chunk)
 }
 
 fn findings() -> Findings {
@@ -109,7 +109,7 @@ fn drill(history: &mut History, plan: &Plan, meanwhile: impl FnOnce(&mut History
     let incomplete = reference.finish(&mut || Ok(())).unwrap();
 
     let kept = history.records.iter().filter(|record| Some(*record) != lost.as_ref());
-    let (sources, piece) = archive(history, &kept.cloned().collect::<Vec<_>>(), at);
+    let (sources, chunk) = archive(history, &kept.cloned().collect::<Vec<_>>(), at);
     let (state, findings) = (&at_backup, findings());
     let point = PointInTime { at, state, sources: &sources, findings: &findings };
     assert_eq!(refusal(point, sample), None);
@@ -117,7 +117,7 @@ fn drill(history: &mut History, plan: &Plan, meanwhile: impl FnOnce(&mut History
     let loads = [TableLoad::all(point, &[(TABLE, TABLE)], &owned).unwrap().remove(0).within(sample.tokens.clone())];
     assert_eq!(loads[0].ranges(&sample.vnodes), sample.tokens);
     let mut replay = Replay::new(point, &loads);
-    replay.apply(&piece, |_| Ok(())).unwrap();
+    replay.apply(&chunk, |_| Ok(())).unwrap();
     replay.flush(&scratch.restored, |_| ()).unwrap();
 
     let as_of = (history.now().seconds(), history.live.as_ref());

@@ -5,10 +5,10 @@ use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::{Result, Stamp};
 
-use crate::objects::{Part, PieceHead, Scope};
+use crate::objects::{LogChunkHead, Part, Scope};
 
 /// Whether a restore judges each table of these parts by itself, and adds the data that was still being loaded.
-pub(crate) fn follows_origins(logs: &[(&Part, &[PieceHead])]) -> Result<bool> {
+pub(crate) fn follows_origins(logs: &[(&Part, &[LogChunkHead])]) -> Result<bool> {
     for (part, _) in logs {
         if ClusterState::decode(part.state.clone())?.level() < Level::THREE {
             return Ok(false);
@@ -22,7 +22,7 @@ pub(crate) fn follows_origins(logs: &[(&Part, &[PieceHead])]) -> Result<bool> {
 /// the part's first log chunk on; `at_cut` is the newest state that any node knew at the cut.
 pub fn lacks_restored_data(
     part: &Part,
-    heads: &[PieceHead],
+    heads: &[LogChunkHead],
     at_cut: &ClusterState,
     scope: Scope,
     began_at: Stamp,

@@ -13,8 +13,8 @@ use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
 
 use super::coverage::{Coverage, Quorum};
+use super::objects::log_chunk::LogChunkHead;
 use super::objects::part::Part;
-use super::objects::piece::PieceHead;
 use super::reach::RequiredRegions;
 
 /// Why a cut is not complete.
@@ -25,14 +25,14 @@ pub enum Incomplete {
         /// The node.
         node: NodeId,
         /// The closed timestamp of its last log chunk, if there is one.
-        told: Option<Stamp>,
+        reported: Option<Stamp>,
     },
     /// A part of a node's log was removed before it was archived, or an object is missing.
     Gap {
         /// The node.
         node: NodeId,
         /// The number of the log chunk that is missing, or that does not begin where the previous one ends.
-        piece: u64,
+        chunk: u64,
     },
     /// Too few replicas of a vnode take part.
     NoQuorum {
@@ -52,14 +52,14 @@ pub enum Incomplete {
 impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Incomplete::NotClosed { node, told: Some(told) } => {
-                write!(f, "the commit log of node {node} is archived only up to {told}")
+            Incomplete::NotClosed { node, reported: Some(reported) } => {
+                write!(f, "the commit log of node {node} is archived only up to {reported}")
             }
-            Incomplete::NotClosed { node, told: None } => {
+            Incomplete::NotClosed { node, reported: None } => {
                 write!(f, "node {node} has not archived any of its commit log")
             }
-            Incomplete::Gap { node, piece } => {
-                write!(f, "the archived commit log of node {node} has a gap before chunk {piece}")
+            Incomplete::Gap { node, chunk } => {
+                write!(f, "the archived commit log of node {node} has a gap before chunk {chunk}")
             }
             Incomplete::NoQuorum { keyspace, vnode, region, present, needed } => write!(
                 f,
@@ -75,27 +75,27 @@ impl fmt::Display for Incomplete {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chain {
     /// The number of log chunks, counted from the part's first.
-    pub pieces: usize,
+    pub chunks: usize,
 }
 
 impl Chain {
     /// Finds the log chunks after a part that the cut needs. `heads` are the node's chunk heads in ascending order,
     /// from the part's first chunk on.
-    pub fn of(part: &Part, heads: &[PieceHead], cut: Stamp) -> Result<Chain, Incomplete> {
+    pub fn of(part: &Part, heads: &[LogChunkHead], cut: Stamp) -> Result<Chain, Incomplete> {
         let node = part.node;
-        let mut number = part.first_piece;
+        let mut number = part.first_chunk;
         let mut end = None;
         for (at, head) in heads.iter().enumerate() {
             let follows = end.map_or(head.from <= part.position, |end| end == head.from);
             if head.number != number || !follows {
-                return Err(Incomplete::Gap { node, piece: number });
+                return Err(Incomplete::Gap { node, chunk: number });
             }
-            if head.told >= cut && head.to >= part.position {
-                return Ok(Chain { pieces: at + 1 });
+            if head.reported >= cut && head.to >= part.position {
+                return Ok(Chain { chunks: at + 1 });
             }
             (number, end) = (number + 1, Some(head.to));
         }
-        Err(Incomplete::NotClosed { node, told: heads.last().map(|head| head.told) })
+        Err(Incomplete::NotClosed { node, reported: heads.last().map(|head| head.reported) })
     }
 }
 

@@ -11,7 +11,7 @@ use trefoil_model::{Corrupt, Error, Result, Stamp};
 use uuid::Uuid;
 
 use super::layout::Key;
-use super::{IndexEntry, Intent, Manifest, Part, Piece, Scope};
+use super::{IndexEntry, Intent, LogChunk, Manifest, Part, Scope};
 
 /// The key prefix of all damage records.
 pub const RECORDS: &str = "damage/";
@@ -24,7 +24,7 @@ pub const DAMAGE_TAG: &str = "damage";
 
 /// Whether the key is that of an SSTable, a log chunk, a part or a manifest.
 pub fn is_backup_object(key: &str) -> bool {
-    matches!(Key::parse(key), Some(Key::File(..) | Key::Piece(..) | Key::Part(..) | Key::Manifest(_)))
+    matches!(Key::parse(key), Some(Key::File(..) | Key::LogChunk(..) | Key::Part(..) | Key::Manifest(_)))
 }
 
 /// The key of an object's record.
@@ -41,7 +41,7 @@ pub fn object_of(record: &str) -> Option<&str> {
 pub fn check_object(key: &str, bytes: &Bytes) -> Result<()> {
     let decoded = match Key::parse(key) {
         Some(Key::File(hash, _)) if Sha256::of(bytes) != hash => Err(Corrupt::new("object", "SHA-256 mismatch").into()),
-        Some(Key::Piece(..)) => Piece::decode(key, bytes).and_then(|piece| piece.for_each(|_| Ok(()))),
+        Some(Key::LogChunk(..)) => LogChunk::decode(key, bytes).and_then(|chunk| chunk.for_each(|_| Ok(()))),
         Some(Key::Part(..)) => Part::decode(key, bytes).map(drop),
         Some(Key::Manifest(_)) => Manifest::decode(key, bytes).map(drop),
         _ => Ok(()),
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn keys_are_found_in_records() {
-        for key in [layout::file(&[7; 32], None), layout::file(&[7; 32], Some(9)), layout::piece(NodeId(2), 3)] {
+        for key in [layout::file(&[7; 32], None), layout::file(&[7; 32], Some(9)), layout::chunk(NodeId(2), 3)] {
             assert_eq!(object_of(&record_of(&key)), Some(key.as_str()));
             assert!(layout::Key::parse(&record_of(&key)).is_none(), "releases must take a record for a foreign key");
         }

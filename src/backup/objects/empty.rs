@@ -11,7 +11,7 @@ use trefoil_model::{Result, Stamp};
 use trefoil_storage::received::ReceivedSets;
 use uuid::Uuid;
 
-use super::{Listed, ListedPart, Manifest, Part, PieceHead, Scope};
+use super::{Listed, ListedPart, LogChunkHead, Manifest, Part, Scope};
 
 /// The ID of every cluster's empty backup. Like any backup's, it begins with a time: zero.
 pub const EMPTY_BACKUP: Uuid = Uuid::from_u128(0x0000_0000_0000_7000_8000_0000_0000_ba5e);
@@ -20,7 +20,7 @@ pub const EMPTY_BACKUP: Uuid = Uuid::from_u128(0x0000_0000_0000_7000_8000_0000_0
 const FIRST_SEGMENT: u64 = 1;
 
 /// A node's part, from the `first` chunk of its log. `None` if the node may have had data that the log lacks.
-pub fn empty_part(first: &PieceHead) -> Result<Option<Part>> {
+pub fn empty_part(first: &LogChunkHead) -> Result<Option<Part>> {
     let (Some(oldest), Some(newest)) = (first.states.first(), first.states.last()) else { return Ok(None) };
     let state = ClusterState::decode(oldest.state.clone())?;
     // Origins are followed from level 3.
@@ -42,7 +42,7 @@ pub fn empty_part(first: &PieceHead) -> Result<Option<Part>> {
         vnode_bits: state.ring().vnode_bits(),
         made_at: oldest.applied_at,
         position: first.from,
-        first_piece: first.number,
+        first_chunk: first.number,
         highest: Stamp::default(),
         tables: Vec::new(),
         files: Vec::new(),
@@ -74,7 +74,7 @@ pub fn empty_manifest(mut parts: Vec<Part>) -> Option<Manifest> {
         cut,
         state: oldest.state.clone(),
         parts: parts.iter().map(listed).collect(),
-        pieces: Vec::new(),
+        chunks: Vec::new(),
         absent: Vec::new(),
     })
 }

@@ -9,8 +9,8 @@ use trefoil_storage::commitlog::Position;
 use uuid::Uuid;
 
 use super::coverage::Coverage;
+use super::objects::log_chunk::LogChunkHead;
 use super::objects::manifest::{Manifest, Scope};
-use super::objects::piece::PieceHead;
 use super::reach::KeyspaceReach;
 
 /// The end of the gapless log after one part, as far as it was read.
@@ -26,14 +26,16 @@ pub struct LogCursor {
 
 impl LogCursor {
     /// Advances over a chunk, if it is the next one.
-    pub fn advance(&mut self, head: &PieceHead) {
+    pub fn advance(&mut self, head: &LogChunkHead) {
         if self.next != Some(head.number) {
             return;
         }
         *self = match self.from.is_none_or(|from| from == head.from) {
-            true => {
-                LogCursor { next: head.number.checked_add(1), from: Some(head.to), closed: head.told.max(self.closed) }
-            }
+            true => LogCursor {
+                next: head.number.checked_add(1),
+                from: Some(head.to),
+                closed: head.reported.max(self.closed),
+            },
             false => LogCursor { next: None, ..*self },
         };
     }
@@ -54,7 +56,7 @@ impl FollowedBackup {
     /// Starts at the last chunk that the manifest lists for each node.
     pub fn of(manifest: &Manifest) -> FollowedBackup {
         let cursor = |number| LogCursor { next: Some(number), from: None, closed: manifest.cut };
-        let logs = manifest.pieces.iter().map(|piece| (piece.node, cursor(piece.number))).collect_map();
+        let logs = manifest.chunks.iter().map(|chunk| (chunk.node, cursor(chunk.number))).collect_map();
         FollowedBackup { backup: manifest.backup, scope: manifest.scope, logs }
     }
 

@@ -21,7 +21,7 @@ impl LogGap {
     /// Whether the log of `node` after a full backup is free of the gap.
     pub fn is_covered_by(&self, full: &Manifest, node: NodeId) -> bool {
         // The chunks that a manifest lists of one log have no gap between them.
-        full.began_at > self.found_at || full.pieces.iter().any(|it| it.node == node && it.number >= self.chunk)
+        full.began_at > self.found_at || full.chunks.iter().any(|it| it.node == node && it.number >= self.chunk)
     }
 
     /// Whether to start a backup now. After one for a gap has ended, the next waits for `pause_us`: gaps keep coming

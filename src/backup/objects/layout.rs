@@ -33,7 +33,7 @@ pub const PARTS: &str = "part/";
 /// The key prefix of log chunks.
 pub const LOGS: &str = "log/";
 /// The key prefix of the lists of objects marked for deletion.
-pub const CONDEMNED: &str = "condemned/";
+pub const DELETION_LISTS: &str = "condemned/";
 
 /// The key prefix of holds.
 pub const HOLDS: &str = "hold/";
@@ -50,7 +50,7 @@ pub fn file(hash: &[u8; 32], suffix: Option<u32>) -> String {
 }
 
 /// The key of a node's log chunk.
-pub fn piece(node: NodeId, number: u64) -> String {
+pub fn chunk(node: NodeId, number: u64) -> String {
     format!("{}{number:016x}", log_of(node))
 }
 
@@ -60,11 +60,11 @@ pub fn log_of(node: NodeId) -> String {
 }
 
 /// Parses the key of a log chunk into its node and number.
-pub fn parse_piece(key: &str) -> Option<(NodeId, u64)> {
+pub fn parse_chunk(key: &str) -> Option<(NodeId, u64)> {
     let (node, number) = key.strip_prefix(LOGS)?.split_once('/')?;
     let parsed = (NodeId(u32::from_str_radix(node, 16).ok()?), u64::from_str_radix(number, 16).ok()?);
     // Accept only the canonical form, so that no two keys name the same object.
-    (piece(parsed.0, parsed.1) == key).then_some(parsed)
+    (chunk(parsed.0, parsed.1) == key).then_some(parsed)
 }
 
 /// A parsed object key.
@@ -73,7 +73,7 @@ pub enum Key {
     /// An SSTable: its SHA-256, and the suffix.
     File([u8; 32], Option<u32>),
     /// A chunk of a node's log.
-    Piece(NodeId, u64),
+    LogChunk(NodeId, u64),
     /// A node's part of a backup.
     Part(Uuid, NodeId),
     /// The manifest of a complete backup.
@@ -81,7 +81,7 @@ pub enum Key {
     /// The intent of a backup.
     Intent(Uuid),
     /// A prune run's list of objects marked for deletion.
-    Condemned(Uuid),
+    DeletionList(Uuid),
     /// The hold of a restore.
     Hold(Uuid),
     /// The index of all complete backups.
@@ -107,14 +107,14 @@ impl Key {
                 };
                 Key::File(<[u8; 32]>::from_hex(digits).ok()?, suffix)
             }
-            Some(("log", _)) => parse_piece(key).map(|(node, number)| Key::Piece(node, number))?,
+            Some(("log", _)) => parse_chunk(key).map(|(node, number)| Key::LogChunk(node, number))?,
             Some(("part", rest)) => {
                 let (backup, of) = rest.split_once('/')?;
                 Key::Part(uuid(backup)?, node(of)?)
             }
             Some(("backup", rest)) => Key::Manifest(uuid(rest)?),
             Some(("intent", rest)) => Key::Intent(uuid(rest)?),
-            Some(("condemned", rest)) => Key::Condemned(uuid(rest)?),
+            Some(("condemned", rest)) => Key::DeletionList(uuid(rest)?),
             Some(("hold", rest)) => Key::Hold(uuid(rest)?),
             Some(_) => return None,
         };
@@ -127,11 +127,11 @@ impl Key {
     pub fn text(&self) -> String {
         match self {
             Key::File(hash, suffix) => file(hash, *suffix),
-            Key::Piece(node, number) => piece(*node, *number),
+            Key::LogChunk(node, number) => chunk(*node, *number),
             Key::Part(backup, node) => part(*backup, *node),
             Key::Manifest(id) => backup(*id),
             Key::Intent(id) => intent(*id),
-            Key::Condemned(prune) => condemned(*prune),
+            Key::DeletionList(prune) => deletion_list(*prune),
             Key::Hold(restore) => hold(*restore),
             Key::Index => INDEX.to_owned(),
             Key::Lease => LEASE.to_owned(),
@@ -140,8 +140,8 @@ impl Key {
 }
 
 /// The key of a prune run's list of objects marked for deletion.
-pub fn condemned(prune: Uuid) -> String {
-    format!("{CONDEMNED}{prune}")
+pub fn deletion_list(prune: Uuid) -> String {
+    format!("{DELETION_LISTS}{prune}")
 }
 
 /// The key of a restore's hold.

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_model::{KeyspaceId, Stamp};
-use trefoil_storage::received::namer::CLOSED_BEHIND_US;
+use trefoil_storage::received::id_allocator::CLOSED_BEHIND_US;
 
-use super::objects::piece::PieceHead;
+use super::objects::log_chunk::LogChunkHead;
 use super::reach::KeyspaceReach;
 
 /// The number of a log's last chunks from which its upload interval and closing lag are estimated.
@@ -42,12 +42,12 @@ pub struct LeftOut {
 
 impl ArchivedWrites {
     /// Records the writes of one chunk.
-    pub fn add_chunk(&mut self, head: &PieceHead) {
+    pub fn add_chunk(&mut self, head: &LogChunkHead) {
         self.add_keyspaces(head, head.names.keys().map(|(keyspace, _)| *keyspace));
     }
 
     /// Like `add_chunk`, for a header without its mutation IDs.
-    pub(crate) fn add_keyspaces(&mut self, head: &PieceHead, keyspaces: impl Iterator<Item = KeyspaceId>) {
+    pub(crate) fn add_keyspaces(&mut self, head: &LogChunkHead, keyspaces: impl Iterator<Item = KeyspaceId>) {
         let Some((_, highest)) = head.stamps else { return };
         for keyspace in keyspaces {
             let newest = self.newest.entry(keyspace).or_insert(highest);
@@ -56,16 +56,17 @@ impl ArchivedWrites {
     }
 
     /// Records the last chunk of a log that continues after a gap, or whose node has no part in the backup.
-    pub fn add_after_gap(&mut self, last: &PieceHead) {
+    pub fn add_after_gap(&mut self, last: &LogChunkHead) {
         self.after_gap = self.after_gap.max(Some(last.made_at));
     }
 
     /// Records the pace of one log. The settings of a lost cluster are unknown, so medians stand in for
     /// `backup.log_every_s` and `replication.closed_behind_s`.
-    pub fn add_pace(&mut self, log: &[PieceHead]) {
+    pub fn add_pace(&mut self, log: &[LogChunkHead]) {
         let recent = &log[log.len().saturating_sub(SAMPLE_CHUNKS)..];
         let intervals = recent.windows(2).map(|pair| pair[1].made_at.0.saturating_sub(pair[0].made_at.0));
-        let lags = recent.iter().filter(|head| head.told.0 > 0).map(|head| head.made_at.0.saturating_sub(head.told.0));
+        let lags =
+            recent.iter().filter(|head| head.reported.0 > 0).map(|head| head.made_at.0.saturating_sub(head.reported.0));
         // When a node stops, the drained watermark does too, and the lag of the others grows to the usual one.
         let last_lag = lags.clone().next_back().unwrap_or(0).min(CLOSED_BEHIND_US);
         self.slack_us = self.slack_us.max(median(intervals).saturating_add(median(lags).max(last_lag)));

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! All other objects are unneeded. The decision is based on manifests, never on key prefixes (tests `b079_*`), and keys
-//! that are not ours are never touched. Nothing is deleted here: [`super::Condemned`] describes how deletion works.
+//! that are not ours are never touched. Nothing is deleted here: [`super::DeletionList`] describes how deletion works.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ use uuid::Uuid;
 use super::damage::DAMAGE_TAG;
 use super::gap::GAP_TAG;
 use super::needed::{Needed, Verdict};
-use super::objects::condemned::Hold;
+use super::objects::deletion_list::Hold;
 use super::objects::intent::Intent;
 use super::objects::manifest::{Manifest, Scope};
 use super::objects::origin::ORIGIN_TAG;
@@ -233,7 +233,7 @@ pub fn mark(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64) -> 
     for part in &facts.parts {
         needed.add_part(part);
     }
-    for (node, number) in facts.objects.iter().filter_map(|object| layout::parse_piece(&object.key)) {
+    for (node, number) in facts.objects.iter().filter_map(|object| layout::parse_chunk(&object.key)) {
         needed.add_chunk(node, number);
     }
 

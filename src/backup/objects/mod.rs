@@ -48,13 +48,13 @@ pub use followed::{FollowedBackup, LogCursor, ReachCache, restorable};
 pub(crate) use left_out::SAMPLE_CHUNKS;
 pub use left_out::{ArchivedWrites, LeftOut};
 pub use moves::BackedUp;
-pub use objects::condemned::{Condemned, Hold, Lease};
+pub use objects::deletion_list::{DeletionList, Hold, Lease};
 pub use objects::index::{Index, IndexEntry};
 pub use objects::intent::{Intent, LASTS_MAX_US, Phase};
-pub use objects::manifest::{Absent, Listed, ListedPart, ListedPiece, Manifest, Scope};
+pub use objects::log_chunk::{LogChunk, LogChunkHead, StateAt};
+pub use objects::manifest::{Absent, Listed, ListedChunk, ListedPart, Manifest, Scope};
 pub use objects::object::{Head, HeadRead, Kind};
 pub use objects::part::{Part, StoredFile};
-pub use objects::piece::{Piece, PieceHead, StateAt};
 pub use partial::{
     PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TAKE_OVER_TAG, TOPOLOGY_TAG, completes_partially, is_outage,
     satisfying_schedule,

@@ -168,11 +168,11 @@ impl Needed {
         }
 
         self.parts.extend(manifest.parts.iter().map(|part| (manifest.backup, part.node)));
-        for piece in &manifest.pieces {
-            let ranges = self.chunks.entry(piece.node).or_default();
+        for chunk in &manifest.chunks {
+            let ranges = self.chunks.entry(chunk.node).or_default();
             match ranges.last_mut() {
-                Some(last) if last.end().checked_add(1) == Some(piece.number) => *last = *last.start()..=piece.number,
-                _ => ranges.push(piece.number..=piece.number),
+                Some(last) if last.end().checked_add(1) == Some(chunk.number) => *last = *last.start()..=chunk.number,
+                _ => ranges.push(chunk.number..=chunk.number),
             }
         }
 
@@ -196,8 +196,8 @@ impl Needed {
         let how = self.kept.get(&part.backup).copied();
         let is_under_way = self.under_way.contains(&part.backup);
         if is_under_way || how == Some(Kept::Whole) {
-            let first = self.logs.entry(part.node).or_insert(part.first_piece);
-            *first = part.first_piece.min(*first);
+            let first = self.logs.entry(part.node).or_insert(part.first_chunk);
+            *first = part.first_chunk.min(*first);
         }
         if !is_under_way && how.is_none() {
             return;
@@ -276,13 +276,13 @@ impl Needed {
 
     fn needs(&self, key: Key) -> bool {
         match key {
-            Key::Index | Key::Lease | Key::Condemned(_) => true,
+            Key::Index | Key::Lease | Key::DeletionList(_) => true,
             Key::Manifest(backup) => self.kept.contains_key(&backup),
             Key::Intent(backup) => self.kept.contains_key(&backup) || self.under_way.contains(&backup),
             Key::Hold(restore) => self.holds.contains(&restore),
             Key::Part(backup, node) => self.under_way.contains(&backup) || self.parts.contains(&(backup, node)),
-            Key::Piece(..) if self.needs_whole_logs => true,
-            Key::Piece(node, number) => {
+            Key::LogChunk(..) if self.needs_whole_logs => true,
+            Key::LogChunk(node, number) => {
                 let first = self.logs.get(&node).or_else(|| self.logs_without_data.get(&node));
                 first.is_none_or(|first| number >= *first)
                     || self.chunks.get(&node).is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number)))

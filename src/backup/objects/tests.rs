@@ -2,11 +2,11 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    ColumnId, CreateKeyspace, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Type, Vnode,
+    ColumnId, CreateKeyspace, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp, TableId, Type, Vnode,
     VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
@@ -43,16 +43,17 @@ fn cluster(level: Level, regions: &[&str], keyspaces: &[(&str, Option<&str>)]) -
         client_address: format!("{region}{zone}:2"),
     };
     let members = regions.iter().flat_map(|region| ["a", "b", "c"].map(|zone| member(region, zone))).collect();
-    let birth = Birth { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(2).unwrap(), members };
-    keyspaces.iter().fold(birth_at(&birth, level).unwrap(), |state, (name, region)| {
+    let bootstrap =
+        BootstrapRecord { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(2).unwrap(), members };
+    keyspaces.iter().fold(initial_state(&bootstrap, level).unwrap(), |state, (name, region)| {
         let replication = region.iter().map(|region| ((*region).to_owned(), 3)).collect();
         let keyspace = CreateKeyspace { name: (*name).to_owned(), replication, if_not_exists: false };
         applied(&state, &Entry::from(keyspace))
     })
 }
 
-fn name(sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(1), incarnation: 1_700, sequence }
+fn name(sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(1), incarnation: 1_700, sequence }
 }
 
 fn record(sequence: u64, stamp: i64) -> CheckedRecord {
@@ -66,15 +67,15 @@ fn logged(sequence: u64) -> Logged {
     Logged { end, record: record(sequence, 100 + sequence as i64) }
 }
 
-fn head(number: u64, from: u64, to: u64, told: i64) -> PieceHead {
-    PieceHead {
+fn head(number: u64, from: u64, to: u64, reported: i64) -> LogChunkHead {
+    LogChunkHead {
         cluster: CLUSTER,
         node: NodeId(2),
         number,
         from: Position { segment: 1, offset: from },
         to: Position { segment: 1, offset: to },
-        told: Stamp(told),
-        made_at: Stamp(told + 60),
+        reported: Stamp(reported),
+        made_at: Stamp(reported + 60),
         records: 0,
         stamps: None,
         names: ReceivedSets::new(),
@@ -100,7 +101,7 @@ fn part() -> Part {
         vnode_bits: bits(),
         made_at: Stamp(30),
         position: Position { segment: 1, offset: 5_000 },
-        first_piece: 7,
+        first_chunk: 7,
         highest: Stamp(20),
         tables: vec![TableInfo { id: table, keyspace: KeyspaceId(1), label, columns: vec![(ColumnId(1), Type::Text)] }],
         files: vec![StoredFile { meta, suffix: Some(0x1234) }],
@@ -122,7 +123,7 @@ fn manifest() -> Manifest {
         cut: Stamp(40),
         state: Bytes::from_static(b"state"),
         parts: vec![ListedPart { node: NodeId(2), object, files: 1, file_bytes: 1_000 }],
-        pieces: vec![ListedPiece { node: NodeId(2), number: 7, object }],
+        chunks: vec![ListedChunk { node: NodeId(2), number: 7, object }],
         absent: vec![Absent { node: NodeId(3), reason: "down".to_owned() }],
     }
 }
@@ -150,9 +151,9 @@ fn index() -> Index {
     index
 }
 
-fn condemned() -> Condemned {
-    let keys = [part().key(), layout::piece(NodeId(2), 7), part().files[0].key()].into();
-    Condemned { cluster: CLUSTER, prune: Uuid::from_u128(3), published_at: Stamp(1), keys }
+fn deletion_list() -> DeletionList {
+    let keys = [part().key(), layout::chunk(NodeId(2), 7), part().files[0].key()].into();
+    DeletionList { cluster: CLUSTER, prune: Uuid::from_u128(3), published_at: Stamp(1), keys }
 }
 
 fn lease(until: Stamp) -> Lease {
@@ -169,16 +170,16 @@ type Read = fn(&str, &Bytes) -> trefoil_model::Result<()>;
 /// Each kind: its key, its bytes, and its reader.
 fn kinds() -> Vec<(String, Bytes, Read)> {
     let records: Vec<_> = (1..=40).map(logged).collect();
-    let piece = Piece::new(head(7, 4_096, 9_000, 200), &records, bits());
+    let chunk = LogChunk::new(head(7, 4_096, 9_000, 200), &records, bits());
     vec![
         (part().key(), part().encode(), |key, bytes| Part::decode(key, bytes).map(drop)),
-        (piece.head.key(), piece.encode(), |key, bytes| {
-            Piece::decode(key, bytes).and_then(|piece| piece.for_each(|_| Ok(())))
+        (chunk.head.key(), chunk.encode(), |key, bytes| {
+            LogChunk::decode(key, bytes).and_then(|chunk| chunk.for_each(|_| Ok(())))
         }),
         (manifest().key(), manifest().encode(), |key, bytes| Manifest::decode(key, bytes).map(drop)),
         (layout::INDEX.to_owned(), index().encode(), |_, bytes| Index::decode(bytes).map(drop)),
         (intent().key(), intent().encode(), |key, bytes| Intent::decode(key, bytes).map(drop)),
-        (condemned().key(), condemned().encode(), |key, bytes| Condemned::decode(key, bytes).map(drop)),
+        (deletion_list().key(), deletion_list().encode(), |key, bytes| DeletionList::decode(key, bytes).map(drop)),
         (layout::LEASE.to_owned(), lease(Stamp(9)).encode(), |_, bytes| Lease::decode(bytes).map(drop)),
         (hold().key(), hold().encode(), |key, bytes| Hold::decode(key, bytes).map(drop)),
     ]
@@ -197,14 +198,14 @@ fn what_is_written_is_read_back() {
 #[test]
 fn a_piece_tells_its_head_by_its_first_bytes_and_its_records_whole() {
     let records: Vec<_> = (1..=5_000).map(logged).collect();
-    let piece = Piece::new(head(7, 4_096, 9_096, 200), &records, bits());
-    let (key, bytes) = (piece.head.key(), piece.encode());
-    assert_eq!((piece.head.records, piece.head.stamps), (5_000, Some((Stamp(101), Stamp(5_100)))));
-    assert_eq!(piece.head.names.values().map(ReceivedSet::count).sum::<u64>(), 5_000);
-    let Err(needed) = PieceHead::read(&key, &bytes.slice(..100)).unwrap() else { panic!("100 bytes are enough?") };
+    let chunk = LogChunk::new(head(7, 4_096, 9_096, 200), &records, bits());
+    let (key, bytes) = (chunk.head.key(), chunk.encode());
+    assert_eq!((chunk.head.records, chunk.head.stamps), (5_000, Some((Stamp(101), Stamp(5_100)))));
+    assert_eq!(chunk.head.names.values().map(ReceivedSet::count).sum::<u64>(), 5_000);
+    let Err(needed) = LogChunkHead::read(&key, &bytes.slice(..100)).unwrap() else { panic!("100 bytes are enough?") };
     assert!((needed as usize) < bytes.len());
-    assert_eq!(PieceHead::read(&key, &bytes.slice(..needed as usize)).unwrap().unwrap(), piece.head);
-    let read = Piece::decode(&key, &bytes).unwrap();
+    assert_eq!(LogChunkHead::read(&key, &bytes.slice(..needed as usize)).unwrap().unwrap(), chunk.head);
+    let read = LogChunk::decode(&key, &bytes).unwrap();
     let mut found = Vec::new();
     read.for_each(|logged| {
         found.push(logged);
@@ -220,7 +221,7 @@ fn a_piece_whose_records_do_not_stand_where_it_says_is_refused() {
     let refused = |ends: [u64; 2]| {
         let at = |(sequence, offset)| Logged { end: Position { segment: 1, offset }, ..logged(sequence) };
         let records: Vec<_> = (1..=2).zip(ends).map(at).collect();
-        Piece::new(head(7, 4_096, 9_000, 200), &records, bits()).for_each(|_| Ok(())).is_err()
+        LogChunk::new(head(7, 4_096, 9_000, 200), &records, bits()).for_each(|_| Ok(())).is_err()
     };
     assert!(!refused([4_097, 9_000]));
     assert!(refused([4_096, 5_000]) && refused([5_000, 5_000]) && refused([5_000, 9_001]) && refused([5_000, 4_999]));
@@ -263,12 +264,12 @@ fn a_newer_version_and_another_kind_are_told() {
 /// A listing by prefix took node 101 for node 10. Here every part of a key has a fixed width and an end.
 #[test]
 fn b079_keys_are_exact() {
-    assert_eq!(layout::piece(NodeId(10), 255), "log/0000000a/00000000000000ff");
-    assert!(!layout::piece(NodeId(0x101), 1).starts_with(&layout::log_of(NodeId(0x10))));
-    assert_eq!(layout::parse_piece("log/0000000a/00000000000000ff"), Some((NodeId(10), 255)));
+    assert_eq!(layout::chunk(NodeId(10), 255), "log/0000000a/00000000000000ff");
+    assert!(!layout::chunk(NodeId(0x101), 1).starts_with(&layout::log_of(NodeId(0x10))));
+    assert_eq!(layout::parse_chunk("log/0000000a/00000000000000ff"), Some((NodeId(10), 255)));
     for wrong in ["log/a/ff", "log/0000000A/00000000000000ff", "log/0000000a/00000000000000ff/x", "log/../x", "obj/a/b"]
     {
-        assert_eq!(layout::parse_piece(wrong), None, "{wrong}");
+        assert_eq!(layout::parse_chunk(wrong), None, "{wrong}");
     }
     let key = layout::backup(BACKUP);
     assert_eq!(layout::parse_backup(layout::BACKUPS, &key), Some(BACKUP));
@@ -283,11 +284,11 @@ fn b091_keys_are_numbers_and_nothing_else_is_a_key() {
     let keys = [
         layout::Key::File([0xab; 32], None),
         layout::Key::File([0xab; 32], Some(1)),
-        layout::Key::Piece(NodeId(10), 255),
+        layout::Key::LogChunk(NodeId(10), 255),
         layout::Key::Part(BACKUP, NodeId(2)),
         layout::Key::Manifest(BACKUP),
         layout::Key::Intent(BACKUP),
-        layout::Key::Condemned(BACKUP),
+        layout::Key::DeletionList(BACKUP),
         layout::Key::Hold(BACKUP),
         layout::Key::Index,
         layout::Key::Lease,
@@ -325,8 +326,8 @@ fn b094_no_object_leads_outside_of_the_cluster() {
     ];
     for key in wrong {
         assert_eq!(layout::Key::parse(&key), None, "{key:?}");
-        let list = Condemned { keys: [key.clone()].into(), ..condemned() };
-        let error = Condemned::decode(&list.key(), &list.encode()).unwrap_err();
+        let list = DeletionList { keys: [key.clone()].into(), ..deletion_list() };
+        let error = DeletionList::decode(&list.key(), &list.encode()).unwrap_err();
         assert!(error.to_string().contains("is not a valid key"), "{key:?}: {error}");
     }
     let (name, tag) = ("../../other".to_owned(), "/etc/passwd".to_owned());
@@ -358,14 +359,14 @@ fn what_has_ended_is_not_kept_for_longer() {
 fn a_chain_goes_on_from_its_part_without_a_gap_until_it_is_closed() {
     let part = part();
     let heads = [head(7, 4_096, 6_000, 10), head(8, 6_000, 6_000, 30), head(9, 6_000, 8_000, 41)];
-    assert_eq!(Chain::of(&part, &heads, Stamp(41)), Ok(Chain { pieces: 3 }));
-    assert_eq!(Chain::of(&part, &heads, Stamp(30)), Ok(Chain { pieces: 2 }));
+    assert_eq!(Chain::of(&part, &heads, Stamp(41)), Ok(Chain { chunks: 3 }));
+    assert_eq!(Chain::of(&part, &heads, Stamp(30)), Ok(Chain { chunks: 2 }));
     assert_eq!(
         Chain::of(&part, &heads, Stamp(42)),
-        Err(Incomplete::NotClosed { node: NodeId(2), told: Some(Stamp(41)) })
+        Err(Incomplete::NotClosed { node: NodeId(2), reported: Some(Stamp(41)) })
     );
-    assert_eq!(Chain::of(&part, &[], Stamp(1)), Err(Incomplete::NotClosed { node: NodeId(2), told: None }));
-    let gap = |piece| Err(Incomplete::Gap { node: NodeId(2), piece });
+    assert_eq!(Chain::of(&part, &[], Stamp(1)), Err(Incomplete::NotClosed { node: NodeId(2), reported: None }));
+    let gap = |chunk| Err(Incomplete::Gap { node: NodeId(2), chunk });
     assert_eq!(Chain::of(&part, &heads[1..], Stamp(41)), gap(7), "its first piece is missing");
     assert_eq!(Chain::of(&part, &[heads[0].clone(), heads[2].clone()], Stamp(41)), gap(8));
     let late = [head(7, 5_001, 6_000, 50)];

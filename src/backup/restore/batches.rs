@@ -24,7 +24,7 @@ use trefoil_model::{Cell, CellKind, ClusteringKey, Fragment, InternalTable, Resu
 use super::extra_load::ExtraLoad;
 use super::replay::{Replay, has_records_through};
 use crate::objects::objects::batch_checkpoint::BatchEntry;
-use crate::objects::{Piece, PieceHead};
+use crate::objects::{LogChunk, LogChunkHead};
 
 /// One version of an entry.
 pub(super) struct Version {
@@ -77,24 +77,24 @@ impl BatchSearch {
     }
 
     /// Takes the header of the next chunk, from the last one backwards. Returns whether the chunk must be added.
-    pub fn needs(&mut self, head: &PieceHead) -> bool {
-        self.reaches_time |= head.told >= self.at;
+    pub fn needs(&mut self, head: &LogChunkHead) -> bool {
+        self.reaches_time |= head.reported >= self.at;
         has_records_through(head, self.at) || head.made_at <= self.at
     }
 
     /// Takes a chunk. Returns whether it ends the search: neither earlier chunks nor the part are needed then.
-    pub fn add_chunk(&mut self, piece: &Piece) -> Result<bool> {
-        self.read_chunk(piece).map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
+    pub fn add_chunk(&mut self, chunk: &LogChunk) -> Result<bool> {
+        self.read_chunk(chunk).map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0))
     }
 
-    fn read_chunk(&mut self, piece: &Piece) -> Result<bool> {
+    fn read_chunk(&mut self, chunk: &LogChunk) -> Result<bool> {
         let at = self.at;
-        piece.for_each(|logged| {
+        chunk.for_each(|logged| {
             let versions = if logged.record.stamp() <= at { Version::in_record(&logged.record)? } else { Vec::new() };
             versions.into_iter().try_for_each(|version| self.add(logged.record.table(), version))
         })?;
 
-        let Some(checkpoint) = piece.checkpoint()?.filter(|checkpoint| checkpoint.valid_from <= at) else {
+        let Some(checkpoint) = chunk.checkpoint()?.filter(|checkpoint| checkpoint.valid_from <= at) else {
             return Ok(false);
         };
 

@@ -68,7 +68,7 @@ pub(super) fn separate(sources: &mut BTreeMap<NodeId, Source>) -> BTreeSet<NodeI
     for (node, mut part) in unlisted {
         part.files.cold_sort_by_key(|file| file.meta.id);
         part.files.dedup_by_key(|file| file.meta.id);
-        sources.insert(node, Source { part, pieces: Vec::new(), names: ReceivedSets::new() });
+        sources.insert(node, Source { part, chunks: Vec::new(), names: ReceivedSets::new() });
     }
     nodes
 }

@@ -13,7 +13,7 @@ use trefoil_meta::ring::Ring;
 use trefoil_model::{NodeId, VnodeBits};
 
 use super::copies::vnodes_in;
-use crate::objects::PieceHead;
+use crate::objects::LogChunkHead;
 
 /// The bytes that a node downloads per second, unless its limit is lower.
 const BYTES_PER_S: u64 = 50_000_000;
@@ -40,13 +40,13 @@ pub struct LogSize {
 }
 
 /// The bytes of commit log that a chunk spans, unless it crosses the end of a segment, whose size it does not record.
-pub fn spanned_bytes(head: &PieceHead) -> Option<u64> {
+pub fn spanned_bytes(head: &LogChunkHead) -> Option<u64> {
     (head.from.segment == head.to.segment).then(|| head.to.offset.saturating_sub(head.from.offset))
 }
 
 impl LogSize {
     /// The size of one chunk. On average, half of one that crosses the end of a segment lies in the new segment.
-    pub(super) fn of(head: &PieceHead) -> LogSize {
+    pub(super) fn of(head: &LogChunkHead) -> LogSize {
         let bytes = spanned_bytes(head).unwrap_or(head.to.offset.saturating_mul(2));
         LogSize { chunks: 1, records: head.records, bytes: if head.records == 0 { 0 } else { bytes } }
     }
@@ -109,7 +109,7 @@ impl Forecast {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Level, Member, initial_state};
     use trefoil_meta::ring::Zone;
     use uuid::Uuid;
 
@@ -123,8 +123,8 @@ mod tests {
             client_address: format!("n{node}:9440"),
         };
         let (bits, members) = (VnodeBits::new(1).unwrap(), (0..nodes).map(member).collect());
-        let seed = Birth { cluster: Uuid::from_u128(1), name: "a".to_owned(), vnode_bits: bits, members };
-        let state = birth_at(&seed, Level::ONE);
+        let seed = BootstrapRecord { cluster: Uuid::from_u128(1), name: "a".to_owned(), vnode_bits: bits, members };
+        let state = initial_state(&seed, Level::ONE);
         let sources = [7, 8].map(|node| BTreeSet::from([NodeId(node)]));
         let size = LogSize { chunks: 32, records: 1_000, bytes: 500_000_000 };
         let logs = BTreeMap::from([7, 8, 9].map(|node| (NodeId(node), size)));

@@ -27,7 +27,7 @@ use super::origins::Loads;
 use super::replay::has_records_through;
 use crate::objects::objects::log_summary::LogSummary;
 use crate::objects::{
-    ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt,
+    ArchivedWrites, Chain, Holding, Incomplete, LogChunk, LogChunkHead, Manifest, Part, SAMPLE_CHUNKS, StateAt,
 };
 
 /// An object of the bucket whose contents cannot be decoded.
@@ -81,7 +81,7 @@ pub struct LogTail {
     pub part: Part,
     /// The headers of its chunks, without a gap; only the last few if the tail is summarized. Their mutation IDs and
     /// states have been taken out.
-    pub pieces: Vec<PieceHead>,
+    pub chunks: Vec<LogChunkHead>,
     /// The mutation IDs in the part, and in the chunks that hold no record after the point in time.
     pub names: ReceivedSets,
     pub(super) states: States,
@@ -114,7 +114,7 @@ impl LogTail {
     pub fn new(part: Part) -> Result<LogTail, Undecodable> {
         let state = decoded(&part.key(), ClusterState::decode(part.state.clone()))?;
         Ok(LogTail {
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             names: part.received.clone(),
             states: States {
                 undone: under_undo(&state).collect(),
@@ -122,7 +122,7 @@ impl LogTail {
                 ..States::default()
             },
             holding: Holding::of(part.node, &state),
-            chain: Err(Incomplete::NotClosed { node: part.node, told: None }),
+            chain: Err(Incomplete::NotClosed { node: part.node, reported: None }),
             writes: ArchivedWrites::default(),
             size: LogSize::default(),
             has_summaries: state.level() >= Level::FIVE,
@@ -184,7 +184,7 @@ impl LogTail {
 
     /// The number of the chunk after the last one.
     pub fn next(&self) -> u64 {
-        self.part.first_piece.saturating_add(self.taken as u64)
+        self.part.first_chunk.saturating_add(self.taken as u64)
     }
 
     /// The number of the first chunk that may have a record or a state after the time.
@@ -194,7 +194,7 @@ impl LogTail {
 
     /// Adds the next chunks, as far as they are contiguous and needed. The verdict is that of [`Chain::of`] on all
     /// chunks.
-    pub fn take(&mut self, heads: Vec<PieceHead>, span: Span) -> Result<(), Undecodable> {
+    pub fn take(&mut self, heads: Vec<LogChunkHead>, span: Span) -> Result<(), Undecodable> {
         for head in heads {
             self.writes.add_chunk(&head);
             if self.is_open() {
@@ -203,8 +203,8 @@ impl LogTail {
         }
 
         if self.is_summarized {
-            let surplus = self.pieces.len().saturating_sub(SAMPLE_CHUNKS);
-            self.pieces.drain(..surplus);
+            let surplus = self.chunks.len().saturating_sub(SAMPLE_CHUNKS);
+            self.chunks.drain(..surplus);
         }
         Ok(())
     }
@@ -214,7 +214,7 @@ impl LogTail {
         let chunks = summary.chunks();
         let is_near_removal =
             self.removed_at().is_some() || (span.removed.is_some() && chunks.iter().any(|chunk| chunk.has_states));
-        let is_earlier = chunks.iter().all(|chunk| chunk.head.told < span.at && !has_later(&chunk.head, span.at));
+        let is_earlier = chunks.iter().all(|chunk| chunk.head.reported < span.at && !has_later(&chunk.head, span.at));
 
         self.is_open() && self.is_continued_by(summary.first()) && is_earlier && !is_near_removal
     }
@@ -224,7 +224,7 @@ impl LogTail {
     pub fn take_summary(
         &mut self,
         summary: &LogSummary,
-        mut with_states: BTreeMap<u64, PieceHead>,
+        mut with_states: BTreeMap<u64, LogChunkHead>,
         span: Span,
     ) -> Result<(), Undecodable> {
         for (slice, set) in summary.names().iter() {
@@ -239,25 +239,25 @@ impl LogTail {
         self.take(heads, span)
     }
 
-    fn is_continued_by(&self, head: &PieceHead) -> bool {
-        let follows = self.pieces.last().map_or(head.from <= self.part.position, |last| last.to == head.from);
+    fn is_continued_by(&self, head: &LogChunkHead) -> bool {
+        let follows = self.chunks.last().map_or(head.from <= self.part.position, |last| last.to == head.from);
         follows && head.number == self.next()
     }
 
-    fn take_next(&mut self, mut head: PieceHead, span: Span) -> Result<(), Undecodable> {
+    fn take_next(&mut self, mut head: LogChunkHead, span: Span) -> Result<(), Undecodable> {
         let node = self.part.node;
         let position = self.part.position;
         if !self.is_continued_by(&head) {
-            self.chain = Err(Incomplete::Gap { node, piece: self.next() });
+            self.chain = Err(Incomplete::Gap { node, chunk: self.next() });
             return Ok(());
         }
 
         self.taken += 1;
         self.size = self.size.plus(LogSize::of(&head));
-        self.highest_closed = self.highest_closed.max(Some((head.told, head.to >= position)));
-        self.chain = match head.told >= span.at && head.to >= position {
-            true => Ok(Chain { pieces: self.taken }),
-            false => Err(Incomplete::NotClosed { node, told: Some(head.told) }),
+        self.highest_closed = self.highest_closed.max(Some((head.reported, head.to >= position)));
+        self.chain = match head.reported >= span.at && head.to >= position {
+            true => Ok(Chain { chunks: self.taken }),
+            false => Err(Incomplete::NotClosed { node, reported: Some(head.reported) }),
         };
 
         if has_later(&head, span.at) || head.states.iter().any(|known| known.applied_at > span.at) {
@@ -276,7 +276,7 @@ impl LogTail {
             self.states.take(&head, known, span, &mut self.holding)?;
         }
         if self.final_stamp().is_some() {
-            (self.chain, self.highest_closed) = (Ok(Chain { pieces: self.taken }), Some((Stamp(i64::MAX), true)));
+            (self.chain, self.highest_closed) = (Ok(Chain { chunks: self.taken }), Some((Stamp(i64::MAX), true)));
         }
 
         self.highest_record = self.highest_record.max(head.stamps.map(|(_, highest)| highest));
@@ -287,7 +287,7 @@ impl LogTail {
                 _ => runs.push(head.number..=head.number),
             }
         }
-        self.pieces.push(head);
+        self.chunks.push(head);
         Ok(())
     }
 
@@ -309,25 +309,25 @@ impl LogTail {
     }
 
     /// Adds the mutation IDs of a chunk's records up to `at`.
-    pub fn add_names(&mut self, piece: &Piece, at: Stamp) -> Result<(), Undecodable> {
-        let added = piece.for_each(|Logged { record, .. }| {
+    pub fn add_names(&mut self, chunk: &LogChunk, at: Stamp) -> Result<(), Undecodable> {
+        let added = chunk.for_each(|Logged { record, .. }| {
             if let Some((slice, name)) = record.name(self.part.vnode_bits).filter(|_| record.stamp() <= at) {
                 self.names.entry(slice).or_default().add(name);
             }
             Ok(())
         });
-        decoded(&piece.head.key(), added)
+        decoded(&chunk.head.key(), added)
     }
 }
 
 /// Whether a chunk has a record with an HLC timestamp after `at`.
-fn has_later(head: &PieceHead, at: Stamp) -> bool {
+fn has_later(head: &LogChunkHead, at: Stamp) -> bool {
     head.stamps.is_some_and(|(_, highest)| highest > at)
 }
 
 /// The newest cluster state that a chunk records up to `at`, and before the removal if one is given.
 pub fn newest_state(
-    head: &PieceHead,
+    head: &LogChunkHead,
     at: Stamp,
     removed: Option<Removed>,
 ) -> Result<Option<ClusterState>, Undecodable> {
@@ -362,7 +362,13 @@ pub(super) struct States {
 impl States {
     /// Adds a recorded state. The first chunk after a part also records states from before it. A load that had ended
     /// when the backup began is in the part's files, and does not count as loading.
-    fn take(&mut self, head: &PieceHead, known: StateAt, span: Span, holding: &mut Holding) -> Result<(), Undecodable> {
+    fn take(
+        &mut self,
+        head: &LogChunkHead,
+        known: StateAt,
+        span: Span,
+        holding: &mut Holding,
+    ) -> Result<(), Undecodable> {
         if known.applied_at > span.at {
             return Ok(());
         }

@@ -41,7 +41,7 @@ pub fn level_in_outage(
 
 #[cfg(test)]
 mod tests {
-    use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Level, Member, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{KeyspaceId, VnodeBits};
 
@@ -55,8 +55,8 @@ mod tests {
             client_address: format!("n{at}:2"),
         };
         let (members, vnode_bits) = ((0..9).map(member).collect(), VnodeBits::new(0).expect("bits"));
-        let seed = Birth { cluster: Default::default(), name: "c".into(), vnode_bits, members };
-        let state = birth_at(&seed, Level::ONE).expect("a ring");
+        let seed = BootstrapRecord { cluster: Default::default(), name: "c".into(), vnode_bits, members };
+        let state = initial_state(&seed, Level::ONE).expect("a ring");
 
         let replication = copies.iter().map(|(region, copies)| ((*region).to_owned(), *copies)).collect();
         let keyspace = Keyspace { id: KeyspaceId(1), name: "ks".into(), replication };

@@ -262,7 +262,7 @@ fn collect_user_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::inert::asked_factors;
     use trefoil_model::{CreateKeyspace, KeyspaceId, VnodeBits};
@@ -278,8 +278,8 @@ mod tests {
         };
         let members = zones.iter().enumerate().map(member).collect();
         let vnode_bits = VnodeBits::new(2).unwrap();
-        let birth = Birth { cluster: uuid::Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
-        birth_at(&birth, Level::NEWEST).unwrap()
+        let bootstrap = BootstrapRecord { cluster: uuid::Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
+        initial_state(&bootstrap, Level::NEWEST).unwrap()
     }
 
     #[test]

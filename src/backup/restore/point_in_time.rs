@@ -11,7 +11,7 @@ use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
 use super::forecast::LogSize;
 use super::origins::Loads;
-use crate::objects::{Coverage, Covered, KeyspaceReach, Manifest, Part, PieceHead, StoredFile, covering};
+use crate::objects::{Coverage, Covered, KeyspaceReach, LogChunkHead, Manifest, Part, StoredFile, covering};
 
 /// The version of the choice that `PointInTime::copies` makes. A task must not resume under another one.
 pub const CHOICE_VERSION: u32 = 1;
@@ -96,7 +96,7 @@ pub struct Source {
     pub part: Part,
     /// The headers of the chunks from the part up to the point in time, without a gap. Their mutation IDs and states
     /// are left out.
-    pub pieces: Vec<PieceHead>,
+    pub chunks: Vec<LogChunkHead>,
     /// The node's mutation IDs with an HLC timestamp up to the point in time.
     pub names: ReceivedSets,
 }
@@ -114,15 +114,16 @@ impl Source {
         if part.tables.binary_search_by_key(&logged.record.table(), |table| table.id).is_err() {
             return false;
         }
-        let is_told = |(slice, name)| part.received.get(&slice).is_some_and(|set| set.contains(name));
-        logged.end <= part.position || logged.record.name(part.vnode_bits).is_some_and(is_told)
+        let is_reported = |(slice, name)| part.received.get(&slice).is_some_and(|set| set.contains(name));
+        logged.end <= part.position || logged.record.name(part.vnode_bits).is_some_and(is_reported)
     }
 
     /// Whether the chunks show everything that the node had at `at`. A chunk holds all records that existed when it was
     /// made, unless it ended early. In that case it repeats the closed timestamp of the chunk before.
     fn is_known_at(&self, at: Stamp) -> bool {
-        let is_whole = |pieces: &[PieceHead]| matches!(pieces, [.., before, last] if last.told > before.told);
-        self.pieces.last().is_some_and(|head| head.told >= at || (head.made_at > at && is_whole(&self.pieces)))
+        let is_whole =
+            |chunks: &[LogChunkHead]| matches!(chunks, [.., before, last] if last.reported > before.reported);
+        self.chunks.last().is_some_and(|head| head.reported >= at || (head.made_at > at && is_whole(&self.chunks)))
     }
 }
 
@@ -155,7 +156,7 @@ impl<'a> PointInTime<'a> {
     /// The number of the last chunk of each log, or 0. A plan records these, so that all nodes read the same objects.
     pub fn logs(&self) -> BTreeMap<NodeId, u64> {
         let with_logs = self.sources.iter().filter(|(node, _)| !self.findings.files_only.contains(*node));
-        with_logs.map(|(node, source)| (*node, last_number(&source.pieces))).collect_map()
+        with_logs.map(|(node, source)| (*node, last_number(&source.chunks))).collect_map()
     }
 
     /// The SSTables of all parts, each with its node.
@@ -198,7 +199,7 @@ impl<'a> PointInTime<'a> {
     /// read.
     ///
     /// All copies are also read where equal mutation IDs do not imply equal data:
-    /// - A replica has lost data, and the replicas have not been compared since ([`ClusterState::names_tell`]).
+    /// - A replica has lost data, and the replicas have not been compared since ([`ClusterState::ids_imply_data`]).
     /// - It is not known of every replica what it had. One that was gone by then may earlier have passed on a write
     ///   that no other node had, without its mutation ID.
     /// - Purging is suspended. A tombstone that hides a backdated write may be left on one replica only.
@@ -235,7 +236,7 @@ impl<'a> PointInTime<'a> {
             return nodes;
         }
 
-        let ids_suffice = are_known && !is_suspended && self.state.names_tell(slice);
+        let ids_suffice = are_known && !is_suspended && self.state.ids_imply_data(slice);
         match covering(&sets) {
             Covered::ByOne(node) if ids_suffice && !borrows(node) => vec![node],
             Covered::ByOne(_) | Covered::ByAll => sets.into_iter().map(|(node, _)| node).collect(),
@@ -243,6 +244,6 @@ impl<'a> PointInTime<'a> {
     }
 }
 
-pub(super) fn last_number(pieces: &[PieceHead]) -> u64 {
-    pieces.last().map_or(0, |head| head.number)
+pub(super) fn last_number(chunks: &[LogChunkHead]) -> u64 {
+    chunks.last().map_or(0, |head| head.number)
 }

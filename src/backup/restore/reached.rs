@@ -93,7 +93,7 @@ impl Reached {
 
     /// Whether every log that was read ends at its `last` chunk.
     pub fn is_as_planned(&self, last: &BTreeMap<NodeId, u64>) -> bool {
-        self.logs.iter().all(|log| last.get(&log.part.node) == Some(&last_number(&log.pieces)))
+        self.logs.iter().all(|log| last.get(&log.part.node) == Some(&last_number(&log.chunks)))
     }
 
     /// The result, after every log has got the mutation IDs of its [straddling](LogTail::straddling) chunks.
@@ -109,7 +109,7 @@ impl Reached {
         let log_sizes = logs.iter().map(|log| (log.part.node, log.size)).collect_map();
         let lean_runs = logs.iter_mut().filter_map(|log| Some((log.part.node, log.lean_runs.take()?))).collect_map();
 
-        let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
+        let source = |LogTail { part, chunks, names, .. }| (part.node, Source { part, chunks, names });
         let mut sources = logs.into_iter().map(source).collect_map();
         let files_only = separate(&mut sources);
 
@@ -258,7 +258,7 @@ impl Reached {
     fn may_become_complete_without(&self, removed: &[NodeId]) -> bool {
         let mut present = BTreeMap::new();
         for log in self.logs.iter().filter(|log| !removed.contains(&log.part.node)) {
-            let awaited = log.is_open().then_some(Chain { pieces: log.pieces.len() });
+            let awaited = log.is_open().then_some(Chain { chunks: log.chunks.len() });
             present.extend(awaited.or(log.chain.as_ref().ok().copied()).map(|chain| (log.part.node, chain)));
         }
         self.check_quorum(&present).is_ok()

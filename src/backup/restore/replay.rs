@@ -20,7 +20,7 @@ use super::adapter::Adapter;
 use super::checkpoint::Checkpoint;
 use super::point_in_time::PointInTime;
 use super::task::TableLoad;
-use crate::objects::{Piece, PieceHead};
+use crate::objects::{LogChunk, LogChunkHead};
 
 /// The memtables are flushed when they hold this many bytes together.
 pub(super) const MEMORY_BYTES: u64 = 64 << 20;
@@ -30,7 +30,7 @@ pub(super) const MEMORY_BYTES: u64 = 64 << 20;
 const SEEN_INTERVALS_MAX: usize = 1 << 19;
 
 /// Whether a chunk may have a record at or before `at`. Other chunks need not be fetched.
-pub fn has_records_through(head: &PieceHead, at: Stamp) -> bool {
+pub fn has_records_through(head: &LogChunkHead, at: Stamp) -> bool {
     head.stamps.is_some_and(|(lowest, _)| lowest <= at)
 }
 
@@ -90,11 +90,11 @@ impl<'a> Replay<'a> {
 
     /// Applies the records of a chunk. `on_applied` is called after each that was not skipped, and must flush or stage
     /// the memtables if the replay [is full](Replay::is_full).
-    pub fn apply(&mut self, piece: &Piece, mut on_applied: impl FnMut(&mut Replay<'a>) -> Result<()>) -> Result<()> {
+    pub fn apply(&mut self, chunk: &LogChunk, mut on_applied: impl FnMut(&mut Replay<'a>) -> Result<()>) -> Result<()> {
         // A failed flush must not be taken for damage of the chunk.
         let mut flushed = Ok(());
-        let read = piece.for_each(|logged| {
-            if flushed.is_ok() && self.take(piece.head.node, &logged)? {
+        let read = chunk.for_each(|logged| {
+            if flushed.is_ok() && self.take(chunk.head.node, &logged)? {
                 flushed = on_applied(self);
             }
             Ok(())
@@ -103,7 +103,7 @@ impl<'a> Replay<'a> {
         if self.seen.intervals() > SEEN_INTERVALS_MAX {
             self.seen = Gathered::default();
         }
-        flushed.and(read.map_err(|error| error.in_file(Path::new(&piece.head.key()), 0)))
+        flushed.and(read.map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0)))
     }
 
     fn take(&mut self, node: NodeId, logged: &Logged) -> Result<bool> {
@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Moves past a chunk that was applied or not needed.
-    pub fn pass(&mut self, head: &PieceHead) {
+    pub fn pass(&mut self, head: &LogChunkHead) {
         self.read.insert(head.node, head.number);
     }
 

@@ -29,7 +29,7 @@ use super::later_loads::{LaterLoad, SalvagedLoads};
 use super::log_tail::{Undecodable, decoded};
 use super::point_in_time::PointInTime;
 use crate::objects::objects::origin::{LoadMarker, running_loads};
-use crate::objects::{Piece, PieceHead};
+use crate::objects::{LogChunk, LogChunkHead};
 
 /// Consecutive chunks of one log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,14 +81,14 @@ impl Salvage {
     }
 
     /// Whether a chunk, and therefore all earlier ones of its log, were made before a backup's cut.
-    pub fn precedes(head: &PieceHead, cut: Stamp) -> bool {
-        let latest = head.stamps.map_or(head.made_at, |(_, highest)| highest.max(head.made_at)).max(head.told);
+    pub fn precedes(head: &LogChunkHead, cut: Stamp) -> bool {
+        let latest = head.stamps.map_or(head.made_at, |(_, highest)| highest.max(head.made_at)).max(head.reported);
         // A chunk's timestamps may lie below those of an earlier one.
         latest.0.saturating_add(CLOCKS_APART_US) <= cut.0
     }
 
     /// Adds a chunk. Pass one log after the other, each from its last chunk backwards.
-    pub fn add(&mut self, head: PieceHead) -> Result<(), Undecodable> {
+    pub fn add(&mut self, head: LogChunkHead) -> Result<(), Undecodable> {
         let node = head.node;
         let number = head.number;
         match self.runs.last_mut() {
@@ -153,14 +153,14 @@ impl Salvage {
 }
 
 /// Adds the writes of a chunk that are later than the backup's `cut`.
-pub fn salvage_chunk(piece: &Piece, cut: Stamp, load: &mut ExtraLoad<'_>) -> Result<()> {
-    salvaged_records(piece, cut, &mut |record| load.add(&record.mutation()?, record.stamp()))
+pub fn salvage_chunk(chunk: &LogChunk, cut: Stamp, load: &mut ExtraLoad<'_>) -> Result<()> {
+    salvaged_records(chunk, cut, &mut |record| load.add(&record.mutation()?, record.stamp()))
 }
 
 /// Passes the writes that `salvage_chunk` would load to `take`. The parts of a batch have the mutation ID of its entry.
-pub fn salvaged_records(piece: &Piece, cut: Stamp, take: &mut dyn FnMut(CheckedRecord) -> Result<()>) -> Result<()> {
-    let outcome = piece.for_each(|logged| salvage_record(logged.record, cut, take));
-    outcome.map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
+pub fn salvaged_records(chunk: &LogChunk, cut: Stamp, take: &mut dyn FnMut(CheckedRecord) -> Result<()>) -> Result<()> {
+    let outcome = chunk.for_each(|logged| salvage_record(logged.record, cut, take));
+    outcome.map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0))
 }
 
 fn salvage_record(record: CheckedRecord, cut: Stamp, take: &mut dyn FnMut(CheckedRecord) -> Result<()>) -> Result<()> {

@@ -20,7 +20,7 @@ use super::adapter::Adapter;
 use super::checkpoint::{Checkpoint, runs};
 use super::copies::{Extract, TableCopies, clipped, holds_token, vnodes_in};
 use super::point_in_time::{CHOICE_VERSION, PointInTime};
-use crate::objects::{Coverage, PieceHead};
+use crate::objects::{Coverage, LogChunkHead};
 
 /// The vnodes of the restored tables that a node owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -272,9 +272,9 @@ pub fn chunks_to_replay<'a>(
     point: PointInTime<'a>,
     loads: &[TableLoad],
     checkpoint: &Checkpoint,
-) -> Vec<&'a PieceHead> {
+) -> Vec<&'a LogChunkHead> {
     let nodes: BTreeSet<NodeId> = loads.iter().flat_map(|load| load.copies.nodes(&load.ranges(&load.vnodes))).collect();
     let sources = point.sources.iter().filter(|(node, _)| nodes.contains(node));
-    let is_left = |head: &&PieceHead| checkpoint.logs.get(&head.node).is_none_or(|number| head.number > *number);
-    sources.flat_map(|(_, source)| &source.pieces).filter(is_left).collect()
+    let is_left = |head: &&LogChunkHead| checkpoint.logs.get(&head.node).is_none_or(|number| head.number > *number);
+    sources.flat_map(|(_, source)| &source.chunks).filter(is_left).collect()
 }

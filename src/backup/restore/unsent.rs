@@ -14,7 +14,7 @@ use trefoil_model::{Result, Stamp, VnodeBits};
 use trefoil_storage::received::{ReceivedSet, Slice};
 
 use super::batches::Version;
-use crate::objects::PieceHead;
+use crate::objects::LogChunkHead;
 
 /// A surviving replica's watermark and mutation IDs in one vnode.
 pub struct Held {
@@ -42,7 +42,7 @@ impl Unsent {
     }
 
     /// Whether a log chunk may have a missing write.
-    pub fn concerns(&self, head: &PieceHead) -> bool {
+    pub fn concerns(&self, head: &LogChunkHead) -> bool {
         let Some((_, newest)) = head.stamps else { return false };
         let lacks = |held: &Held, names| newest > held.reconciled && !held.names.covers(names);
         head.names.iter().any(|(slice, names)| self.held.get(slice).is_some_and(|held| lacks(held, names)))

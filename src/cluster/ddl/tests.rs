@@ -11,7 +11,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use trefoil_meta::cql::{SCRIPT_MAX_BYTES, Script, Settings, describe};
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply, birth_at,
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Reason, RestoreBegun, RestoredTable, apply,
+    initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, Order, Table, TableId, VnodeBits};
@@ -34,8 +35,9 @@ fn cluster_at(level: Level, nodes: &[&str]) -> ClusterState {
         Member { zone, peer_address: format!("{number}:1"), client_address: format!("{number}:2") }
     };
     let members = nodes.iter().enumerate().map(member).collect();
-    let birth = Birth { cluster: Uuid::nil(), name: "test".into(), vnode_bits: VnodeBits::new(2).unwrap(), members };
-    birth_at(&birth, level).unwrap()
+    let bootstrap =
+        BootstrapRecord { cluster: Uuid::nil(), name: "test".into(), vnode_bits: VnodeBits::new(2).unwrap(), members };
+    initial_state(&bootstrap, level).unwrap()
 }
 
 fn cluster_of(nodes: &[&str]) -> ClusterState {

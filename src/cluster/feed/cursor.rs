@@ -8,7 +8,7 @@ use trefoil_model::codec::frame::{Framed, put_frame, read_frame};
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::{Corrupt, Result, Stamp, TableId, Vnode, VnodeBits, wire_enum, wire_struct};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use uuid::Uuid;
 
 const WHAT: &str = "change cursor";
@@ -70,7 +70,7 @@ pub struct Progress {
     /// No mutation up to this HLC timestamp needs delivery, whichever replica has it.
     pub settled: Stamp,
     /// The mutation IDs that were delivered, are part of the snapshot, or belong to other tables.
-    pub told: Told,
+    pub reported: ReportedState,
 }
 
 /// The state of a vnode's snapshot.
@@ -114,7 +114,7 @@ impl Progress {
     /// The progress of a consumer without a cursor.
     pub(super) fn start(resets: Resets) -> Progress {
         let stage = Stage::Due { reason: ResetReason::Start };
-        Progress { stage, resets, through: Stamp(0), settled: Stamp(0), told: Told::default() }
+        Progress { stage, resets, through: Stamp(0), settled: Stamp(0), reported: ReportedState::default() }
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -152,7 +152,7 @@ impl Progress {
         // The stream was off, and the new one may be pending for longer than the retention.
         if old.table == new.table && old.number != new.number {
             self.through = Stamp(0);
-            self.told = Told::default();
+            self.reported = ReportedState::default();
         }
 
         self.reset(reason, resets);
@@ -189,9 +189,10 @@ impl Cursor {
             put_zigzag(&mut out, progress.settled.0.wrapping_sub(settled.0));
             (through, settled) = (progress.through, progress.settled);
 
-            let mut told = Vec::new();
-            progress.told.encode(&mut told);
-            copy_told(&mut Reader::new(WHAT, told.into()), &mut out, &mut abbreviate).expect("it was just encoded");
+            let mut reported = Vec::new();
+            progress.reported.encode(&mut reported);
+            copy_reported(&mut Reader::new(WHAT, reported.into()), &mut out, &mut abbreviate)
+                .expect("it was just encoded");
         }
 
         let mut cursor = MAGIC.to_vec();
@@ -254,22 +255,22 @@ fn read_vnodes(reader: &mut Reader) -> Result<BTreeMap<Vnode, Progress>> {
         through = Stamp(through.0.wrapping_add(reader.zigzag()?));
         settled = Stamp(settled.0.wrapping_add(reader.zigzag()?));
 
-        let mut told = Vec::new();
-        copy_told(reader, &mut told, &mut expand)?;
-        let told = Told::decode(&mut Reader::new(WHAT, told.into()))?;
-        vnodes.insert(vnode, Progress { stage, resets, through, settled, told });
+        let mut reported = Vec::new();
+        copy_reported(reader, &mut reported, &mut expand)?;
+        let reported = ReportedState::decode(&mut Reader::new(WHAT, reported.into()))?;
+        vnodes.insert(vnode, Progress { stage, resets, through, settled, reported });
     }
     Ok(vnodes)
 }
 
-/// Copies an encoded [`Told`], and lets `copy_run` translate its incarnations. All vnodes share a few of those.
-fn copy_told(
+/// Copies an encoded [`ReportedState`], and lets `copy_run` translate its incarnations. All vnodes share a few of those.
+fn copy_reported(
     reader: &mut Reader,
     out: &mut Vec<u8>,
     copy_run: &mut impl FnMut(&mut Reader, &mut Vec<u8>) -> Result<()>,
 ) -> Result<()> {
-    let floors = copy_varint(reader, out)?;
-    for _ in 0..floors {
+    let watermarks = copy_varint(reader, out)?;
+    for _ in 0..watermarks {
         copy_run(reader, out)?;
     }
 

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::catch_up::CatchUp;
 use trefoil_model::cold::CollectMap;
-use trefoil_model::{Instant, MutationName, NodeId, Stamp, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_model::{Instant, MutationId, NodeId, Stamp, Vnode};
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::cursor::{Cursor, Progress, ResetReason, Stage, View};
 use super::pull::{Change, Pull};
@@ -139,10 +139,10 @@ pub struct Gateway {
 struct VnodeState {
     progress: Progress,
     /// The IDs in `progress` whose rows the consumer may get only from the snapshot.
-    in_snapshot: Told,
+    in_snapshot: ReportedState,
     inventory: Inventory,
     /// The replicas whose notes are yet to be reread, each with the next ID.
-    unread_notes: BTreeMap<NodeId, MutationName>,
+    unread_notes: BTreeMap<NodeId, MutationId>,
     /// Incremented when the work in flight for its changes is invalidated.
     changes_generation: u64,
     /// Incremented when the work in flight for its snapshot is invalidated.
@@ -165,8 +165,8 @@ impl VnodeState {
     fn new(progress: Progress) -> VnodeState {
         let is_scanning = matches!(progress.stage, Stage::Scanning { .. });
         VnodeState {
-            in_snapshot: if is_scanning { progress.told.clone() } else { Told::default() },
-            inventory: Inventory::of_cursor(progress.told.clone()),
+            in_snapshot: if is_scanning { progress.reported.clone() } else { ReportedState::default() },
+            inventory: Inventory::of_cursor(progress.reported.clone()),
             progress,
             unread_notes: BTreeMap::new(),
             changes_generation: 0,
@@ -414,7 +414,7 @@ impl Gateway {
         state.cancel(Work::Changes);
         state.nearest = None;
         state.deliveries.clear();
-        state.inventory.restart(&state.progress.told);
+        state.inventory.restart(&state.progress.reported);
         if !state.progress.has_position() {
             (state.proven, state.complete) = (Stamp(0), Stamp(0));
         }

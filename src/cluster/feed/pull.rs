@@ -10,9 +10,9 @@ pub use trefoil_model::change_log::Change;
 use trefoil_model::change_log::NOTE_ORIGIN;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{MutationName, Stamp, TableId, Vnode};
+use trefoil_model::{MutationId, Stamp, TableId, Vnode};
 use trefoil_model::{Result, wire_enum, wire_struct};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 /// The upper limit for [`Pull::bytes_max`]. Higher values are lowered to it.
 pub const PULL_BYTES_MAX: u64 = 4 << 20;
@@ -33,7 +33,7 @@ pub struct Pull {
     /// The vnodes to pull. They are served in this order, each with a share of the bytes.
     pub vnodes: Vec<VnodePull>,
     /// For some of them, the ID from which the replica's notes follow the changes.
-    pub notes: BTreeMap<Vnode, MutationName>,
+    pub notes: BTreeMap<Vnode, MutationId>,
 }
 
 /// The consumer's position in one vnode.
@@ -44,7 +44,7 @@ pub struct VnodePull {
     /// The placement version that the replica must have.
     pub placement: u64,
     /// The mutation IDs that need no delivery.
-    pub told: Told,
+    pub reported: ReportedState,
     /// No change up to this HLC timestamp needs delivery: the [`VnodeChanges::reconciled`] of a complete answer, or 0.
     pub settled: Stamp,
 }
@@ -84,7 +84,7 @@ pub struct VnodeChanges {
     pub changes: Vec<Change>,
     /// The mutation IDs to join into the cursor once the changes are delivered. A complete answer has the replica's
     /// whole set.
-    pub told: Told,
+    pub reported: ReportedState,
     /// Whether changes are left.
     pub rest: Rest,
     /// The reconciled watermark. The replica's whole set has every mutation up to it.
@@ -105,10 +105,10 @@ pub enum Rest {
     Unread,
 }
 
-wire_struct!(VnodePull { vnode, placement, told, settled });
+wire_struct!(VnodePull { vnode, placement, reported, settled });
 wire_struct!(Mark { incarnation, count });
 wire_struct!(Pulled { epoch, wall, mark, changed, vnodes });
-wire_struct!(VnodeChanges { changes, told, rest, reconciled });
+wire_struct!(VnodeChanges { changes, reported, rest, reconciled });
 wire_enum!(Rest { 0 => Nothing {}, 1 => From { stamp }, 2 => Unread {} });
 
 impl Wire for Pull {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Stamp, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::cursor::{Cursor, Progress, View};
 use super::{FeedError, Outlook};
@@ -41,7 +41,7 @@ impl Subscription {
             let Cursor { stream, vnodes: saved, .. } = self.checked(bytes, outlook)?;
             for (vnode, mut progress) in saved.into_iter().filter(|(vnode, _)| vnodes.binary_search(vnode).is_ok()) {
                 // Version 0.1.1 forgot the IDs of a vnode that awaits a reset, and let it wait for any time.
-                let is_forgotten = progress.is_due() && progress.told == Told::default();
+                let is_forgotten = progress.is_due() && progress.reported == ReportedState::default();
                 if is_forgotten && outlook.check_age(&progress, 0, wall).is_err() {
                     progress.through = Stamp(0);
                 }

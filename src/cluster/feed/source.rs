@@ -12,9 +12,9 @@ use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
 use trefoil_meta::metadata::Epoch;
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Stamp, VnodeBits};
+use trefoil_model::{KeyspaceId, MutationId, NodeId, Result, Stamp, VnodeBits};
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use trefoil_storage::received::{Interval, ReceivedSet};
 use trefoil_storage::store::{Activity, ChangeReader, Changes, Store};
 
@@ -30,7 +30,7 @@ const SHARE_BYTES_MIN: u64 = 32 << 10;
 const CHANGE_OVERHEAD_BYTES: u64 = 32;
 
 /// Ascending ranges of mutation IDs, by origin.
-type Missing = BTreeMap<NodeId, Vec<RangeInclusive<MutationName>>>;
+type Missing = BTreeMap<NodeId, Vec<RangeInclusive<MutationId>>>;
 
 /// A node that answers pulls.
 pub struct Source<'a> {
@@ -91,16 +91,21 @@ impl Source<'_> {
         let mut held = exchange.readable(slice, asked.placement)?.clone();
         let reconciled = exchange.reconciled(slice);
         drop(exchange);
-        held.join(&Told::new(received, Floors::default()));
+        held.join(&ReportedState::new(received, IncarnationWatermarks::default()));
 
         let reader = ChangeReader::open(self.store, pull.log, asked.vnode).map_err(|error| error.to_string())?;
-        let missing = if pull.sets_only { Missing::new() } else { missing_ids(&asked.told, &held) };
+        let missing = if pull.sets_only { Missing::new() } else { missing_ids(&asked.reported, &held) };
         let first_note = pull.notes.get(&asked.vnode);
         if missing.is_empty() && first_note.is_none() {
-            return Ok(VnodeChanges { changes: Vec::new(), told: held, rest: Rest::Nothing, reconciled });
+            return Ok(VnodeChanges { changes: Vec::new(), reported: held, rest: Rest::Nothing, reconciled });
         }
         if bytes_max == 0 {
-            return Ok(VnodeChanges { changes: Vec::new(), told: Told::default(), rest: Rest::Unread, reconciled });
+            return Ok(VnodeChanges {
+                changes: Vec::new(),
+                reported: ReportedState::default(),
+                rest: Rest::Unread,
+                reconciled,
+            });
         }
 
         let (mut changes, unsent) =
@@ -115,9 +120,9 @@ impl Source<'_> {
         }
         self.exchange.lock().readable(slice, asked.placement)?;
 
-        let told = if unsent.is_empty() { held } else { before(&held, &unsent) };
+        let reported = if unsent.is_empty() { held } else { before(&held, &unsent) };
         let rest = left_from.map_or(Rest::Nothing, |stamp| Rest::From { stamp });
-        Ok(VnodeChanges { changes, told, rest, reconciled })
+        Ok(VnodeChanges { changes, reported, rest, reconciled })
     }
 }
 
@@ -127,18 +132,18 @@ fn size(change: &Change) -> u64 {
 
 /// The IDs that the replica may hold and the consumer lacks. Between their incarnation watermarks, those are all that
 /// `told` omits.
-fn missing_ids(told: &Told, held: &Told) -> Missing {
+fn missing_ids(reported: &ReportedState, held: &ReportedState) -> Missing {
     let mut missing = Missing::new();
-    let mut add = |first: MutationName, last: MutationName| {
+    let mut add = |first: MutationId, last: MutationId| {
         if first <= last {
             missing.entry(first.origin).or_default().push(first..=last);
         }
     };
 
-    for (origin, floor) in held.floors().higher_than(told.floors()) {
-        let id = |incarnation: u64, sequence: u64| MutationName { origin, incarnation, sequence };
-        let mut next = id(told.floors().of(origin), 1);
-        for (_, incarnation, intervals) in told.set().runs().filter(|run| run.0 == origin && run.1 < floor) {
+    for (origin, floor) in held.watermarks().higher_than(reported.watermarks()) {
+        let id = |incarnation: u64, sequence: u64| MutationId { origin, incarnation, sequence };
+        let mut next = id(reported.watermarks().of(origin), 1);
+        for (_, incarnation, intervals) in reported.set().runs().filter(|run| run.0 == origin && run.1 < floor) {
             for interval in intervals {
                 add(next, id(incarnation, interval.first - 1));
                 next = id(incarnation, interval.last.saturating_add(1));
@@ -147,8 +152,8 @@ fn missing_ids(told: &Told, held: &Told) -> Missing {
         add(next, id(floor - 1, u64::MAX));
     }
 
-    for (origin, incarnation, intervals) in told.lacks(held).runs() {
-        let id = |sequence: u64| MutationName { origin, incarnation, sequence };
+    for (origin, incarnation, intervals) in reported.lacks(held).runs() {
+        let id = |sequence: u64| MutationId { origin, incarnation, sequence };
         for interval in intervals {
             add(id(interval.first), id(interval.last));
         }
@@ -187,8 +192,8 @@ fn merge(
 }
 
 /// Reads the notes from `first` on until they take `bytes_max`. Also returns the HLC timestamp of the next one.
-fn notes(reader: &ChangeReader<'_>, first: MutationName, bytes_max: u64) -> Result<(Vec<Change>, Option<Stamp>)> {
-    let last = MutationName { incarnation: u64::MAX, sequence: u64::MAX, ..first };
+fn notes(reader: &ChangeReader<'_>, first: MutationId, bytes_max: u64) -> Result<(Vec<Change>, Option<Stamp>)> {
+    let last = MutationId { incarnation: u64::MAX, sequence: u64::MAX, ..first };
     let earlier = Stamp(i64::try_from(first.incarnation).unwrap_or(i64::MAX) - 1);
 
     let (notes, unsent) = merge(reader, &Missing::from([(first.origin, vec![first..=last])]), earlier, bytes_max)?;
@@ -196,7 +201,7 @@ fn notes(reader: &ChangeReader<'_>, first: MutationName, bytes_max: u64) -> Resu
 }
 
 /// `held` without the `unsent` changes and the later IDs of their origins.
-fn before(held: &Told, unsent: &[Change]) -> Told {
+fn before(held: &ReportedState, unsent: &[Change]) -> ReportedState {
     let next_of = |origin: NodeId| unsent.iter().map(|change| change.id).find(|id| id.origin == origin);
 
     let mut later = ReceivedSet::default();
@@ -208,14 +213,14 @@ fn before(held: &Told, unsent: &[Change]) -> Told {
     }
     let mut set = held.set().difference(&later);
 
-    let mut floors = held.floors().clone();
-    for next in unsent.iter().map(|change| change.id).filter(|id| id.incarnation < held.floors().of(id.origin)) {
+    let mut watermarks = held.watermarks().clone();
+    for next in unsent.iter().map(|change| change.id).filter(|id| id.incarnation < held.watermarks().of(id.origin)) {
         // The incarnation is settled, so its earlier IDs were read or are void.
         let origin = next.origin;
-        floors.lower(origin, next.incarnation);
+        watermarks.lower(origin, next.incarnation);
         if next.sequence > 1 {
             set.add_interval(origin, next.incarnation, Interval { first: 1, last: next.sequence - 1 });
         }
     }
-    Told::new(set, floors)
+    ReportedState::new(set, watermarks)
 }

@@ -125,13 +125,13 @@ impl Log<'_> {
         for number in numbers.into_iter().rev() {
             let before = next.filter(|header| header.segment == number + 1).map(|header| header.end_before);
             let within = |place: Place| if place.segment == number { place.offset } else { 0 };
-            let told = KnownExtent {
+            let reported = KnownExtent {
                 end: before.filter(|end| *end > 0),
                 durable: within(durable),
                 acknowledged: within(acknowledged),
             };
 
-            let checked = self.check_segment(number, told, report);
+            let checked = self.check_segment(number, reported, report);
             next = checked.unwrap_or_else(|error| {
                 report.findings.push(error);
                 None
@@ -176,14 +176,16 @@ impl Log<'_> {
     }
 
     /// Checks a segment by the same rules as a node start. Returns its header, or `None` if the segment was never used.
-    fn check_segment(&self, number: u64, told: KnownExtent, report: &mut HintsReport) -> Result<Option<Header>> {
+    fn check_segment(&self, number: u64, reported: KnownExtent, report: &mut HintsReport) -> Result<Option<Header>> {
         let path = path(&self.directory, number, ENDING);
         let bytes = self.read_file(&path)?;
         report.segments += 1;
         report.bytes += bytes.len() as u64;
 
         let header = match Header::decode(&bytes, &path) {
-            Err(Error::Corrupt(_)) if told.end.is_none() && told.durable == 0 && bytes.len() as u64 <= HEADER_BYTES => {
+            Err(Error::Corrupt(_))
+                if reported.end.is_none() && reported.durable == 0 && bytes.len() as u64 <= HEADER_BYTES =>
+            {
                 report.note(&path, "never used; it will be removed");
                 return Ok(None);
             }
@@ -191,7 +193,7 @@ impl Log<'_> {
         };
 
         header.check(self.owner.unwrap_or(header.owner), self.target, number, &path)?;
-        self.check_frames(&header, &bytes, told, &path, report);
+        self.check_frames(&header, &bytes, reported, &path, report);
         Ok(Some(header))
     }
 
@@ -208,11 +210,18 @@ impl Log<'_> {
         Ok(bytes.into())
     }
 
-    fn check_frames(&self, header: &Header, bytes: &Bytes, told: KnownExtent, path: &Path, report: &mut HintsReport) {
+    fn check_frames(
+        &self,
+        header: &Header,
+        bytes: &Bytes,
+        reported: KnownExtent,
+        path: &Path,
+        report: &mut HintsReport,
+    ) {
         let number = header.segment;
         let len = bytes.len() as u64;
         // Bytes after the end that the next segment records were never durable, or were abandoned.
-        let end = told.end.map_or(len, |end| end.clamp(HEADER_BYTES, len));
+        let end = reported.end.map_or(len, |end| end.clamp(HEADER_BYTES, len));
         let frames = bytes.slice(HEADER_BYTES as usize..end as usize);
 
         let mut hints = 0;
@@ -226,9 +235,9 @@ impl Log<'_> {
         report.hints += hints;
         report.findings.extend(fault);
 
-        let is_short = match told.end {
+        let is_short = match reported.end {
             Some(end) => read.end != end,
-            None => is_cut_short(bytes, number, &read, told.durable),
+            None => is_cut_short(bytes, number, &read, reported.durable),
         };
         if is_short {
             let reason = format!("{}, in data that had been synced", read.broken.unwrap_or("unexpected end of file"));
@@ -237,7 +246,7 @@ impl Log<'_> {
             report.note(path, format!("torn write after byte {}; it will be ignored", read.end));
         }
 
-        self.check_acknowledged(number, &frames, read, told.acknowledged, report);
+        self.check_acknowledged(number, &frames, read, reported.acknowledged, report);
     }
 
     /// Checks that the acknowledged offset `place` is a frame boundary. Otherwise delivery would resume inside a frame,

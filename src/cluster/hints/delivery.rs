@@ -52,7 +52,7 @@ pub struct Limits {
     /// The longest backoff, in microseconds.
     pub pause_max_us: u64,
     /// The longest pause between two batches, in microseconds.
-    pub rest_max_us: u64,
+    pub throttle_max_us: u64,
 }
 
 /// The current readings of the monotonic clock and the wall clock.
@@ -129,9 +129,9 @@ pub struct Delivery {
     not_before: Instant,
     pause_us: u64,
     limiter: RateLimiter,
-    turn: Option<Batch>,
+    batch: Option<Batch>,
     /// The end of the pause after the last batch.
-    rests_until: Instant,
+    throttled_until: Instant,
     counts: Counts,
 }
 
@@ -170,8 +170,8 @@ impl Delivery {
             not_before: Instant(0),
             pause_us: 0,
             limiter: RateLimiter::default(),
-            turn: None,
-            rests_until: Instant(0),
+            batch: None,
+            throttled_until: Instant(0),
             counts: Counts::default(),
         }
     }
@@ -180,7 +180,7 @@ impl Delivery {
     pub fn restart(&mut self, from: Place) {
         self.window.clear();
         self.ahead.clear();
-        (self.held_bytes, self.turn) = (0, None);
+        (self.held_bytes, self.batch) = (0, None);
         (self.next, self.acknowledged) = (from, from);
     }
 
@@ -205,11 +205,11 @@ impl Delivery {
             return if may_load { Step::Load(self.next, 1) } else { Step::Wait(None) };
         }
 
-        let not_before = self.not_before.max(self.rests_until);
+        let not_before = self.not_before.max(self.throttled_until);
         if now.instant < not_before {
             return Step::Wait(Some(not_before));
         }
-        if self.turn.is_some_and(|turn| turn.sent >= self.limits.window_hints) {
+        if self.batch.is_some_and(|batch| batch.sent >= self.limits.window_hints) {
             return Step::Wait(None);
         }
 
@@ -228,8 +228,8 @@ impl Delivery {
         };
         slot.state = State::Sent(hint.clone());
 
-        let turn = self.turn.get_or_insert(Batch { began: now.instant, sent: 0, waiting: 0 });
-        (turn.sent, turn.waiting) = (turn.sent + 1, turn.waiting + 1);
+        let batch = self.batch.get_or_insert(Batch { began: now.instant, sent: 0, waiting: 0 });
+        (batch.sent, batch.waiting) = (batch.sent + 1, batch.waiting + 1);
         self.limiter.charge(now.instant, hint.record.len().max(HINT_COST_MIN_BYTES) as u64, self.limits.bytes_per_s);
         Step::Send(slot.end, hint)
     }
@@ -308,11 +308,12 @@ impl Delivery {
     /// Counts one reply in the current batch. After the last reply, pauses so that the target has time for other
     /// requests.
     fn count_batch_reply(&mut self, now: Instant) {
-        let Some(turn) = &mut self.turn else { return };
-        turn.waiting -= 1;
-        if turn.waiting == 0 {
-            let rest_us = now.since_us(turn.began).saturating_mul(BATCH_PAUSE_FACTOR).min(self.limits.rest_max_us);
-            (self.rests_until, self.turn) = (now.plus_us(rest_us), None);
+        let Some(batch) = &mut self.batch else { return };
+        batch.waiting -= 1;
+        if batch.waiting == 0 {
+            let throttle_us =
+                now.since_us(batch.began).saturating_mul(BATCH_PAUSE_FACTOR).min(self.limits.throttle_max_us);
+            (self.throttled_until, self.batch) = (now.plus_us(throttle_us), None);
         }
     }
 

@@ -158,8 +158,8 @@ impl HintLog {
     fn scan_segments(&mut self, numbers: &[u64]) -> Result<()> {
         let mut next: Option<Header> = None;
         for number in numbers.iter().rev() {
-            let told = next.filter(|header| header.segment == number + 1).map(|header| header.end_before);
-            next = match self.scan_segment(*number, told.filter(|end| *end > 0)) {
+            let reported = next.filter(|header| header.segment == number + 1).map(|header| header.end_before);
+            next = match self.scan_segment(*number, reported.filter(|end| *end > 0)) {
                 Ok(header) => header,
                 Err(damage @ Error::Corrupt(_)) => {
                     self.set_aside(*number, &damage);
@@ -173,7 +173,7 @@ impl HintLog {
 
     /// Validates a segment and records its end. `told` is the end given by the next segment's header; without it, the
     /// segment is scanned. Returns the header, or `None` if the segment was never used and has been removed.
-    fn scan_segment(&mut self, number: u64, told: Option<u64>) -> Result<Option<Header>> {
+    fn scan_segment(&mut self, number: u64, reported: Option<u64>) -> Result<Option<Header>> {
         let path = self.path(number);
         let file = self.vfs.open(&path)?;
         let len = file.len()?;
@@ -182,7 +182,7 @@ impl HintLog {
             return Err(corrupt(format!("size {len} exceeds the segment size limit")));
         }
 
-        let whole = told.is_none();
+        let whole = reported.is_none();
         let mut bytes = vec![0; if whole { len } else { len.min(HEADER_BYTES) } as usize];
         file.read_at(&mut bytes, 0)?;
         let bytes = Bytes::from(bytes);
@@ -197,7 +197,7 @@ impl HintLog {
         };
         header.check(self.options.owner, self.options.target, number, &path)?;
 
-        let end = match told {
+        let end = match reported {
             Some(end) if end < HEADER_BYTES => {
                 return Err(corrupt(format!("the next segment records an invalid length of {end} for this one")));
             }

@@ -67,7 +67,7 @@ pub fn ties(state: &ClusterState, own: NodeId) -> BTreeMap<NodeId, Tie> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Level, Member, initial_state};
     use trefoil_model::VnodeBits;
 
     use super::*;
@@ -81,8 +81,9 @@ mod tests {
             client_address: format!("n{at}:2"),
         };
         let members = (0..9 * per_zone).map(member).collect();
-        let birth = Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
-        birth_at(&birth, Level::NEWEST).unwrap()
+        let bootstrap =
+            BootstrapRecord { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
+        initial_state(&bootstrap, Level::NEWEST).unwrap()
     }
 
     fn links(ties: &BTreeMap<NodeId, Tie>) -> usize {

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_model::{Instant, MutationName, NodeId};
+use trefoil_model::{Instant, MutationId, NodeId};
 use trefoil_storage::received::{ReceivedSet, ReceivedSets, Slice};
 
 use super::importers::Importers;
@@ -373,7 +373,7 @@ fn oldest(ids: &ReceivedSet) -> ReceivedSet {
     let mut oldest = ReceivedSet::default();
     for (origin, incarnation, intervals) in ids.runs() {
         if let Some(interval) = intervals.first() {
-            oldest.add(MutationName { origin, incarnation, sequence: interval.first });
+            oldest.add(MutationId { origin, incarnation, sequence: interval.first });
         }
     }
     oldest

@@ -61,7 +61,12 @@ impl Lacking {
             let holder = |(node, ids)| Holder { node, is_remote: ring.region_of(node) != region, ids };
             Some(Lacking {
                 slice,
-                holders: exchange.holes(slice).into_iter().filter(|(node, _)| is_alive(*node)).map(holder).collect(),
+                holders: exchange
+                    .missing_mutations(slice)
+                    .into_iter()
+                    .filter(|(node, _)| is_alive(*node))
+                    .map(holder)
+                    .collect(),
                 importers: order.into_iter().take_while(|node| *node != own).map(importer).collect(),
             })
         };

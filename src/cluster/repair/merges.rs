@@ -185,7 +185,7 @@ impl Merges {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Epoch, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Epoch, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{
         ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, KeyspaceId, TableOptions, Timestamps, Type,
@@ -208,7 +208,10 @@ mod tests {
             client_address: format!("{name}:2"),
         };
         let (members, vnode_bits) = (vec![member("a"), member("b")], VnodeBits::new(0).unwrap());
-        let first = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::NEWEST);
+        let first = initial_state(
+            &BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members },
+            Level::NEWEST,
+        );
         let table = CreateTable {
             keyspace: "ks".into(),
             name: "t".into(),
@@ -243,8 +246,8 @@ mod tests {
     }
 
     fn found(purged: i64) -> Vec<(NodeId, Result<Found, String>)> {
-        let (told, purged) = (Some(Default::default()), Stamp(purged));
-        vec![(NODES[1], Ok(Found { placement: 1, told, known_through: purged, reconciled: purged, purged }))]
+        let (reported, purged) = (Some(Default::default()), Stamp(purged));
+        vec![(NODES[1], Ok(Found { placement: 1, reported, known_through: purged, reconciled: purged, purged }))]
     }
 
     #[test]

@@ -67,7 +67,7 @@ use trefoil_model::{
     Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
     Target, TokenRange,
 };
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use crate::coordinator::conflicts::withhold_ties;
 use crate::coordinator::read_repair::{self, Merged};
@@ -272,8 +272,8 @@ impl Copying {
     }
 
     /// Ends a fill, and returns the mutation IDs to adopt. `ground` must reflect the current metadata.
-    pub fn filled(self, ground: &Ground) -> Result<Told, Obstacle> {
-        if *ground == self.ground { Ok(self.sources.told) } else { Err(Obstacle::Changed) }
+    pub fn filled(self, ground: &Ground) -> Result<ReportedState, Obstacle> {
+        if *ground == self.ground { Ok(self.sources.reported) } else { Err(Obstacle::Changed) }
     }
 }
 

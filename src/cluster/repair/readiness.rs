@@ -13,7 +13,7 @@ use trefoil_meta::metadata::{ClusterState, Entry, Epoch};
 use trefoil_meta::ring::Phase;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use trefoil_storage::received::{ReceivedSet, Slice};
 
 #[cfg(test)]
@@ -34,7 +34,7 @@ pub struct Readiness {
 #[derive(Debug)]
 struct HeldSet {
     slice: Slice,
-    held: Told,
+    held: ReportedState,
 }
 
 impl Readiness {
@@ -49,7 +49,10 @@ impl Readiness {
         let keyspaces = pending_keyspaces(own, state, state.epoch());
 
         let slices = keyspaces.iter().flat_map(|keyspace| state.ring().vnodes().map(move |vnode| (*keyspace, vnode)));
-        let copies = slices.map(|slice| HeldSet { slice, held: Told::new(received(slice), Floors::default()) });
+        let copies = slices.map(|slice| HeldSet {
+            slice,
+            held: ReportedState::new(received(slice), IncarnationWatermarks::default()),
+        });
         let uncovered = copies.filter(|copy| !copy.held.set().is_empty()).collect();
 
         Readiness { own, epoch: state.epoch(), at: now, keyspaces, uncovered }

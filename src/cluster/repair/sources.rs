@@ -6,7 +6,7 @@ use trefoil_meta::ring::{Replicas, Ring};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::received::{ReceivedSet, Slice};
 
 use super::{Demand, Obstacle};
@@ -17,7 +17,7 @@ pub struct Found {
     /// The vnode's placement version on that replica.
     pub placement: u64,
     /// The replica's mutation IDs; `None` while it is being rebuilt.
-    pub told: Option<Told>,
+    pub reported: Option<ReportedState>,
     /// The reconciled watermark that held before any read that is still running on the replica began. All replicas have
     /// every mutation up to this HLC timestamp.
     pub known_through: Stamp,
@@ -31,10 +31,10 @@ impl Found {
     /// This node's status. `names` holds the IDs of the mutations that are durable and inserted, and `known_through`
     /// becomes the field of that name.
     pub fn of(exchange: &Exchange, slice: Slice, names: ReceivedSet, placement: u64, known_through: Stamp) -> Found {
-        let told = exchange.is_intact(slice).then(|| Told::new(names, exchange.floors(slice)));
+        let reported = exchange.is_intact(slice).then(|| ReportedState::new(names, exchange.watermarks(slice)));
         let reconciled = exchange.reconciled(slice);
         let purged = exchange.purged(slice);
-        Found { placement, told, known_through, reconciled, purged }
+        Found { placement, reported, known_through, reconciled, purged }
     }
 }
 
@@ -42,7 +42,7 @@ impl Found {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sources {
     pub(super) nodes: Vec<NodeId>,
-    pub(super) told: Told,
+    pub(super) reported: ReportedState,
     /// The data of each source includes every mutation up to this HLC timestamp.
     pub(super) known_through: Stamp,
     /// The highest purge watermark of any source.
@@ -56,9 +56,9 @@ impl Sources {
     /// so a caught-up replica that is read now has every mutation up to it, whether or not it knows that yet (decision
     /// 0016).
     pub fn to_fill(replicas: &Replicas, purged: Stamp, node: NodeId, found: Found) -> Result<Sources, Obstacle> {
-        let told = found.told.filter(|_| found.placement == replicas.placement).ok_or(Obstacle::Changed)?;
+        let reported = found.reported.filter(|_| found.placement == replicas.placement).ok_or(Obstacle::Changed)?;
         let known_through = found.known_through.max(purged);
-        Ok(Sources { nodes: vec![node], told, known_through, purged: found.purged })
+        Ok(Sources { nodes: vec![node], reported, known_through, purged: found.purged })
     }
 
     /// The sources for a rebuild: the other replicas that are intact and have the current placement version. Fails if
@@ -99,7 +99,12 @@ impl Sources {
 
     /// An empty set of sources. `reconciled` is this node's own watermark.
     pub(super) fn none(reconciled: Stamp) -> Sources {
-        Sources { nodes: Vec::new(), told: Told::default(), known_through: reconciled, purged: Stamp::default() }
+        Sources {
+            nodes: Vec::new(),
+            reported: ReportedState::default(),
+            known_through: reconciled,
+            purged: Stamp::default(),
+        }
     }
 
     /// The intact replicas among `found`, which must be at least `needed`, and the reasons why the others are not.
@@ -117,9 +122,9 @@ impl Sources {
                 Ok(found) if found.placement != replicas.placement => {
                     why_not.push(format!("{node} has a different placement version"));
                 }
-                Ok(Found { told: Some(told), reconciled, purged, .. }) => {
+                Ok(Found { reported: Some(reported), reconciled, purged, .. }) => {
                     sources.nodes.push(node);
-                    sources.told.join(&told);
+                    sources.reported.join(&reported);
                     sources.known_through = sources.known_through.max(reconciled).max(purged);
                     sources.purged = sources.purged.max(purged);
                 }
@@ -147,9 +152,10 @@ fn count_in_region(replicas: &Replicas, asked: &[NodeId], nodes: &[NodeId]) -> (
 /// vnodes that await a rebuild here, each with the version under which this node last reported it. A raise is needed
 /// unless the current version is already higher.
 pub fn to_renumber(ring: &Ring, withdrawn: &BTreeMap<Slice, u64>) -> BTreeMap<Vnode, u64> {
-    let present = withdrawn.iter().map(|((_, vnode), told_under)| (*vnode, ring.placement(*vnode), *told_under));
+    let present =
+        withdrawn.iter().map(|((_, vnode), reported_under)| (*vnode, ring.placement(*vnode), *reported_under));
     present
-        .filter(|(_, placement, told_under)| placement <= told_under)
+        .filter(|(_, placement, reported_under)| placement <= reported_under)
         .map(|(vnode, now, _)| (vnode, now))
         .collect_map()
 }

@@ -8,10 +8,10 @@ use trefoil_meta::ring::{Node, NodeState, RegionNumber, Replica, Ring, Zone, Zon
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
 use trefoil_model::{
-    Deletion, Fragment, KeyspaceId, MutationName, PartitionHeader, PartitionKey, Timestamp, Vnode, VnodeBits,
+    Deletion, Fragment, KeyspaceId, MutationId, PartitionHeader, PartitionKey, Timestamp, Vnode, VnodeBits,
 };
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::Floors;
+use trefoil_storage::received::reported_state::IncarnationWatermarks;
 use uuid::Uuid;
 
 use super::*;
@@ -26,9 +26,15 @@ fn ground(tables: u128) -> Ground {
 
 fn found(sequence: u64, reconciled: i64, purged: i64) -> Found {
     let mut set = ReceivedSet::default();
-    set.add(MutationName { origin: OWN, incarnation: 1, sequence });
+    set.add(MutationId { origin: OWN, incarnation: 1, sequence });
     let (known_through, reconciled, purged) = (Stamp(reconciled), Stamp(reconciled), Stamp(purged));
-    Found { placement: 7, told: Some(Told::new(set, Floors::default())), known_through, reconciled, purged }
+    Found {
+        placement: 7,
+        reported: Some(ReportedState::new(set, IncarnationWatermarks::default())),
+        known_through,
+        reconciled,
+        purged,
+    }
 }
 
 /// A page on which these partitions are deleted.
@@ -69,7 +75,7 @@ fn a_quorum_of_sources_gives_all_their_mutation_ids_and_their_highest_watermarks
 
     let both = sources(found(1, 40, 20), found(2, 35, 25));
     assert_eq!(both.nodes, [NodeId(2), NodeId(3)]);
-    assert_eq!((both.told.set().count(), both.known_through, both.purged), (2, Stamp(40), Stamp(25)));
+    assert_eq!((both.reported.set().count(), both.known_through, both.purged), (2, Stamp(40), Stamp(25)));
 
     // A source that was rebuilt itself has purged more than it knows to be reconciled.
     let rebuilt = sources(found(1, 0, 50), found(1, 0, 50));
@@ -108,7 +114,7 @@ fn whoever_cannot_tell_is_no_source() {
     };
     for other in [
         Ok(Found { placement: 6, ..found(1, 0, 0) }),
-        Ok(Found { told: None, ..found(1, 0, 0) }),
+        Ok(Found { reported: None, ..found(1, 0, 0) }),
         Err("it is not seen alive".to_owned()),
     ] {
         let refused = sources(other);
@@ -173,7 +179,7 @@ fn a_placement_is_renumbered_unless_it_was_since_the_loss() {
         let (id, state, address) = (NodeId(id), NodeState::Serving, String::new());
         (id, Node { id, zone, state, peer_address: address.clone(), client_address: address })
     });
-    let ring = Ring::at_birth(VnodeBits::new(1).unwrap(), nodes.into()).unwrap().renumbered([Vnode(1)]);
+    let ring = Ring::at_bootstrap(VnodeBits::new(1).unwrap(), nodes.into()).unwrap().renumbered([Vnode(1)]);
     let withdrawn = BTreeMap::from([((KeyspaceId(1), Vnode(0)), 1), ((KeyspaceId(1), Vnode(1)), 1)]);
     assert_eq!(to_renumber(&ring, &withdrawn), BTreeMap::from([(Vnode(0), 1)]));
 }
@@ -186,7 +192,7 @@ fn what_too_few_have_is_rebuilt_once_people_accept_the_loss() {
     let mut losses = Losses::default();
     let found = |demand, whole: bool| {
         let second = if whole { Ok(found(1, 0, 0)) } else { Err("it is not seen alive".to_owned()) };
-        let lost = Found { told: None, ..found(1, 0, 0) };
+        let lost = Found { reported: None, ..found(1, 0, 0) };
         Sources::to_rebuild(&replicas, demand, Stamp(0), [(NodeId(2), second), (NodeId(3), Ok(lost))])
     };
     for (slice, whole) in [(one, true), (nobodys, false)] {

@@ -173,7 +173,7 @@ impl Failure {
 impl From<NoStamp> for Failure {
     fn from(no_stamp: NoStamp) -> Failure {
         Failure::not_applied(Cause::Unavailable(match no_stamp {
-            NoStamp::Soon | NoStamp::Ceiling => return Failure::overloaded("clock", 20),
+            NoStamp::Soon | NoStamp::ClockBound => return Failure::overloaded("clock", 20),
             NoStamp::Stuck(reason) => {
                 format!("this node cannot coordinate writes, because it cannot persist its clock bound: {reason}")
             }

@@ -5,7 +5,7 @@ use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::{RegionNumber, Replica, Replicas};
 use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, Target, Token, Vnode};
-use trefoil_storage::received::namer::ClockAhead;
+use trefoil_storage::received::id_allocator::ClockAhead;
 
 use super::Context;
 use super::failure::{Cause, Failure};

@@ -1,8 +1,10 @@
 //! HLC timestamps and mutation IDs for the mutations that a node coordinates.
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use trefoil_model::{KeyspaceId, MutationName, Stamp, Vnode};
-use trefoil_storage::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
+use trefoil_model::{KeyspaceId, MutationId, Stamp, Vnode};
+use trefoil_storage::received::id_allocator::{
+    CLOCK_BOUND_STEP_US_MAX, ClockAhead, HybridClock, MutationIdAllocator, Tick,
+};
 
 use super::timestamp_cache::TimestampCache;
 
@@ -33,7 +35,7 @@ pub struct Stamper {
 
 struct State {
     clock: HybridClock,
-    namer: Namer,
+    id_allocator: MutationIdAllocator,
     /// Why the last attempt to persist the clock bound failed.
     obstacle: Option<String>,
 }
@@ -46,7 +48,7 @@ pub enum NoStamp {
     /// The persisted clock bound was just reached and is being raised.
     Soon,
     /// The persisted clock bound was reached, and raising it is taking long.
-    Ceiling,
+    ClockBound,
     /// The persisted clock bound was reached and cannot be raised, for this reason.
     Stuck(String),
 }
@@ -67,9 +69,9 @@ enum Held<'a> {
 
 impl Stamper {
     /// Issues timestamps from `clock` and IDs from `namer`.
-    pub fn new(clock: HybridClock, namer: Namer) -> Stamper {
+    pub fn new(clock: HybridClock, id_allocator: MutationIdAllocator) -> Stamper {
         let cache = TimestampCache::new(clock.last());
-        let state = Mutex::new(State { clock, namer, obstacle: None });
+        let state = Mutex::new(State { clock, id_allocator, obstacle: None });
         Stamper { queueing: RwLock::new(()), stripes: std::array::from_fn(|_| Mutex::new(())), state, cache }
     }
 
@@ -104,8 +106,8 @@ impl Stamper {
             Tick::Stamp(stamp) => Ok(StampGuard { state: &self.state, _held: held, stamp }),
             Tick::Raise(_) => Err(match &state.obstacle {
                 Some(reason) => NoStamp::Stuck(reason.clone()),
-                None if time_us.saturating_sub(state.clock.ceiling().0) < BOUND_WAIT_US => NoStamp::Soon,
-                None => NoStamp::Ceiling,
+                None if time_us.saturating_sub(state.clock.clock_bound().0) < BOUND_WAIT_US => NoStamp::Soon,
+                None => NoStamp::ClockBound,
             }),
             Tick::Ahead(behind_us) => Err(NoStamp::Behind(behind_us)),
         }
@@ -123,7 +125,7 @@ impl Stamper {
         let mut state = self.state.lock();
         let last = state.clock.last();
         let stalled_us = last.0.saturating_sub(time_us());
-        if stalled_us > CEILING_STEP_US_MAX {
+        if stalled_us > CLOCK_BOUND_STEP_US_MAX {
             // The error is ignored, because the timestamp is refused again when the mutation is checked.
             let _ = state.clock.observe(stamp, last.0.saturating_add(stalled_us));
         }
@@ -142,7 +144,7 @@ impl Stamper {
 
     /// The persisted clock bound.
     pub fn bound(&self) -> Stamp {
-        self.state.lock().clock.ceiling()
+        self.state.lock().clock.clock_bound()
     }
 
     /// The closed timestamp that the node may publish now. Later mutations get later timestamps, and earlier ones are
@@ -154,14 +156,14 @@ impl Stamper {
 
     /// The clock bound that should be persisted now, if any.
     pub fn wanted_bound(&self, time_us: impl FnOnce() -> i64) -> Option<Stamp> {
-        self.state.lock().clock.wants_ceiling(time_us())
+        self.state.lock().clock.wants_clock_bound(time_us())
     }
 
     /// Records that `bound` is on disk, and how long writing it took.
     pub fn bound_persisted(&self, bound: Stamp, took_us: u64) {
         let mut state = self.state.lock();
         state.clock.raised(bound);
-        state.clock.ceiling_took(took_us);
+        state.clock.clock_bound_took(took_us);
         state.obstacle = None;
     }
 
@@ -178,15 +180,15 @@ impl Stamper {
 
 impl StampGuard<'_> {
     /// Assigns the mutation ID that belongs to this timestamp.
-    pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationName {
-        self.state.lock().namer.name(keyspace, vnode)
+    pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationId {
+        self.state.lock().id_allocator.name(keyspace, vnode)
     }
 
     /// Ends the incarnation, as a restart would, if it has assigned IDs in a keyspace vnode that `has_left` this node.
     /// The new holders can then drop the incarnation from their received sets. Pass the result to
     /// [`trefoil_storage::received::exchange::Exchange::renew`].
     pub fn renew(self, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
-        self.state.lock().namer.renew(self.stamp, has_left)
+        self.state.lock().id_allocator.renew(self.stamp, has_left)
     }
 }
 
@@ -201,7 +203,7 @@ mod tests {
     fn a_write_that_is_being_encoded_blocks_only_its_stripe_and_the_closing_of_timestamps() {
         let mut clock = HybridClock::new(Stamp(0), Stamp(0));
         clock.raised(Stamp(2_000_000));
-        let stamper = Stamper::new(clock, Namer::new(NodeId(1), Stamp(1)).unwrap());
+        let stamper = Stamper::new(clock, MutationIdAllocator::new(NodeId(1), Stamp(1)).unwrap());
         let next_in = |vnode: u32| stamper.next_in(Vnode(vnode), Stamp(0), || 1_000_000).unwrap();
 
         let mut guards: Vec<StampGuard<'_>> = (0..STRIPES as u32).map(next_in).collect();

@@ -18,7 +18,7 @@ use trefoil_meta::ring::NodeState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Instant, KeyspaceId, NodeId, Result, Stamp};
 use trefoil_storage::received::Slice;
-use trefoil_storage::received::exchange::{Exchange, Greeted};
+use trefoil_storage::received::exchange::{Exchange, HandshakeReply};
 use trefoil_storage::store::{Marks, Store};
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ impl<'a> Duties<'a> {
             }
             exchange.place(*slice, placement, holders, now);
             // A tombstone whose mutation ID is lost may be on some replicas only, although all have the same IDs.
-            let is_in_doubt = !self.state.names_tell(*slice);
+            let is_in_doubt = !self.state.ids_imply_data(*slice);
             exchange.await_comparison(*slice, is_in_doubt && !merging.contains(&slice.0));
         }
 
@@ -178,16 +178,16 @@ impl<'a> Duties<'a> {
 pub fn lost_while_withdrawn(
     state: &ClusterState,
     withdrawn: &BTreeMap<Slice, u64>,
-    greeted: &[(NodeId, Greeted)],
-    ceiling: Stamp,
+    replied: &[(NodeId, HandshakeReply)],
+    clock_bound: Stamp,
 ) -> BTreeMap<Slice, u64> {
     let current = |slice: &Slice| (*slice, state.ring().placement(slice.1));
-    let is_rolled_back = greeted.iter().any(|(_, greeted)| greeted.clock > ceiling);
+    let is_rolled_back = replied.iter().any(|(_, replied)| replied.clock > clock_bound);
     let mut lost: BTreeMap<Slice, u64> = withdrawn.keys().filter(|_| is_rolled_back).map(current).collect_map();
 
-    let remembered = greeted.iter().filter_map(|(_, greeted)| greeted.remembered.as_ref());
+    let remembered = replied.iter().filter_map(|(_, replied)| replied.remembered.as_ref());
     for (slice, report) in remembered.flat_map(|report| &report.slices) {
-        if report.told.is_some() && withdrawn.get(slice).is_some_and(|mark| *mark < report.placement) {
+        if report.reported.is_some() && withdrawn.get(slice).is_some_and(|mark| *mark < report.placement) {
             let highest = lost.entry(*slice).or_insert(current(slice).1);
             *highest = report.placement.max(*highest);
         }

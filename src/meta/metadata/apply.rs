@@ -10,7 +10,7 @@ use std::sync::Arc;
 use trefoil_model::NodeId;
 use trefoil_model::cold::CollectMap;
 
-use super::entry::{Birth, Entry, Member};
+use super::entry::{BootstrapRecord, Entry, Member};
 use super::loads::outage;
 use super::loads::rewind::Rewinds;
 use super::options::settings::Settings;
@@ -36,23 +36,23 @@ pub enum Applied {
 pub type Verdict = Result<Applied, Refusal>;
 
 /// The first state of a cluster at `level`, before any entry.
-pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
-    validate::birth(birth)?;
+pub fn initial_state(bootstrap: &BootstrapRecord, level: Level) -> Result<ClusterState, Refusal> {
+    validate::bootstrap(bootstrap)?;
 
     let member = |(at, member): (usize, &Member)| {
         let id = NodeId(at as u32 + 1);
         let Member { zone, peer_address, client_address } = member.clone();
         (id, Node { id, zone, state: NodeState::Serving, peer_address, client_address })
     };
-    let nodes: BTreeMap<NodeId, Node> = birth.members.iter().enumerate().map(member).collect_map();
+    let nodes: BTreeMap<NodeId, Node> = bootstrap.members.iter().enumerate().map(member).collect_map();
     let next_node = nodes.len() as u32 + 1;
-    let ring = Ring::at_birth(birth.vnode_bits, nodes)
-        .map_err(|error| Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string()))?;
+    let ring = Ring::at_bootstrap(bootstrap.vnode_bits, nodes)
+        .map_err(|error| Refusal::new(Reason::BadMembers, format!("cluster {}", bootstrap.name), error.to_string()))?;
 
     Ok(ClusterState {
         epoch: Epoch::default(),
-        cluster: birth.cluster,
-        name: birth.name.clone(),
+        cluster: bootstrap.cluster,
+        name: bootstrap.name.clone(),
         level,
         has_one_zone_backups: false,
         has_frequent_archiving: false,

@@ -263,7 +263,7 @@ impl From<RestoreBegun> for Entry {
 /// The parameters of a cluster's bootstrap. This is not a log entry: the node that decides it sends the first state
 /// itself to the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Birth {
+pub struct BootstrapRecord {
     /// The cluster's random ID.
     pub cluster: Uuid,
     /// The cluster's human-readable name.

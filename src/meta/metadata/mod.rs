@@ -73,12 +73,12 @@ mod topology;
 mod transition;
 mod validate;
 
-pub use apply::{Applied, Verdict, apply, birth_at};
+pub use apply::{Applied, Verdict, apply, initial_state};
 #[cfg(test)]
 pub(crate) use change_streams::REREAD;
 pub use change_streams::{ChangeStream, Resets};
 pub use encoding::snapshot::{decode_definition, decode_table, encode_table};
-pub use entry::{Birth, Entry, Member};
+pub use entry::{BootstrapRecord, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
 pub use history::{HistoryChange, Loss, LossCause, RecordedEntry, Removed, UndoOf, UndoOutcome};
 pub use loads::RunningLoads;
@@ -92,7 +92,7 @@ pub use membership::addresses::NodeAddresses;
 pub use membership::join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, Joins, PinnedAuthority, TokenRecord};
 pub use membership::recovery::{ForcedRecovery, Survivor};
 pub use membership::voters::{RaftMembers, VoterStep, Voters, founding_voters};
-pub use membership::witness::birth_with_witness;
+pub use membership::witness::bootstrap_with_witness;
 pub use options::limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
 pub use purging::purge_rule::PurgeRules;
 pub use purging::suspension::{ReplicasMerged, SuspendedTable, Suspensions};

@@ -45,9 +45,9 @@ fn member(number: u32, region: &str, zone: &str) -> Member {
     }
 }
 
-fn seed() -> Birth {
+fn seed() -> BootstrapRecord {
     let places = [("eu", "a"), ("eu", "b"), ("eu", "c"), ("us", "x"), ("eu", "a")];
-    Birth {
+    BootstrapRecord {
         cluster: Uuid::from_u128(7),
         name: "demo".into(),
         vnode_bits: VnodeBits::new(4).unwrap(),
@@ -89,7 +89,7 @@ fn create_table(id: u128, table: CreateTable) -> Entry {
 
 /// A state with keyspace `ks` and table `ks.t`, and the index that comes next.
 fn with_table() -> ClusterState {
-    let state = birth_at(&seed(), Level::ONE).unwrap();
+    let state = initial_state(&seed(), Level::ONE).unwrap();
     let (state, verdict) = apply(&state, at(2), &create_keyspace("ks", &[("eu", 3)]));
     assert_eq!(verdict, Ok(Applied::Changed));
     let (state, verdict) = apply(&state, at(3), &create_table(1, simple_table("ks", "t")));
@@ -238,7 +238,7 @@ proptest! {
         entries in vec(any_entry(), 0..60),
         token in any::<i64>(),
     ) {
-        let mut state = birth_at(&seed(), Level::ONE).unwrap();
+        let mut state = initial_state(&seed(), Level::ONE).unwrap();
         for (entry, index) in entries.iter().zip(2..) {
             let bytes = entry.encode();
             prop_assert_eq!(&Entry::decode(bytes.into()).unwrap(), entry);
@@ -292,7 +292,7 @@ proptest! {
 
 #[test]
 fn a_cluster_is_born_with_its_nodes_numbered_in_order() {
-    let state = birth_at(&seed(), Level::ONE).unwrap();
+    let state = initial_state(&seed(), Level::ONE).unwrap();
     let ids: Vec<u32> = state.ring().nodes().map(|node| node.id.0).collect();
     assert_eq!(ids, [1, 2, 3, 4, 5]);
     assert_eq!(state.ring().zones_in("eu"), 3);
@@ -301,10 +301,10 @@ fn a_cluster_is_born_with_its_nodes_numbered_in_order() {
 
 #[test]
 fn contradicting_members_make_no_cluster() {
-    let reason = |change: fn(&mut Birth)| {
+    let reason = |change: fn(&mut BootstrapRecord)| {
         let mut seed = seed();
         change(&mut seed);
-        birth_at(&seed, Level::ONE).unwrap_err().reason
+        initial_state(&seed, Level::ONE).unwrap_err().reason
     };
     assert_eq!(reason(|seed| seed.members.clear()), Reason::BadMembers);
     assert_eq!(reason(|seed| seed.members[1].peer_address = "10.0.0.1:9441".into()), Reason::BadMembers);
@@ -413,7 +413,7 @@ fn a_state_whose_invariants_are_broken_is_corrupt() {
 
 #[test]
 fn what_a_node_withdraws_gets_the_next_number_once() {
-    let state = birth_at(&seed(), Level::ONE).unwrap();
+    let state = initial_state(&seed(), Level::ONE).unwrap();
     let of = NodeId(1);
     let entry = Entry::Withdrawn { node: of, vnodes: (0..4).map(|vnode| (Vnode(vnode), 1)).collect() };
     let (next, verdict) = apply(&state, at(1), &entry);
@@ -439,16 +439,16 @@ fn names_tell_again_once_all_replicas_were_compared() {
     let compare = |state: &ClusterState, keyspace, placement| {
         apply(state, at(11), &Entry::Compared { keyspace, vnodes: [(vnode, placement), (Vnode(1), 1)].into() })
     };
-    assert!(state.names_tell((keyspace, vnode)));
+    assert!(state.ids_imply_data((keyspace, vnode)));
     assert_eq!(compare(&state, keyspace, 1).1, Ok(Applied::AlreadySo), "nothing was lost");
     let lost = lose(&state, 1);
-    assert!(!lost.names_tell((keyspace, vnode)) && lost.names_tell((keyspace, Vnode(1))));
+    assert!(!lost.ids_imply_data((keyspace, vnode)) && lost.ids_imply_data((keyspace, Vnode(1))));
     assert_eq!(compare(&lost, keyspace, 1).1, Ok(Applied::AlreadySo), "something was lost since");
     assert_eq!(compare(&lost, KeyspaceId(9), 2).1, Ok(Applied::AlreadySo), "there is no such keyspace");
     let (compared, verdict) = compare(&lost, keyspace, 2);
-    assert_eq!((verdict, compared.names_tell((keyspace, vnode))), (Ok(Applied::Changed), true));
+    assert_eq!((verdict, compared.ids_imply_data((keyspace, vnode))), (Ok(Applied::Changed), true));
     assert_eq!(ClusterState::decode(compared.encode().into()).unwrap(), compared);
-    assert!(!lose(&compared, 2).names_tell((keyspace, vnode)), "something was lost again");
+    assert!(!lose(&compared, 2).ids_imply_data((keyspace, vnode)), "something was lost again");
     let ask = DropKeyspace { name: "ks".into(), if_exists: false };
     assert!(apply(&compared, at(12), &Entry::DropKeyspace(ask)).0.check().is_ok());
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_model::usertype::FIELDS_MAX;
 use trefoil_model::{ColumnDefinition, ColumnKind, CreateTable, Durability, TTL_MAX_S, TableOptions, Type, UserType};
 
-use super::entry::Birth;
+use super::entry::BootstrapRecord;
 use super::refusal::{Reason, Refusal};
 use super::schema::inert;
 use crate::ring::{Owners, Ring};
@@ -288,16 +288,17 @@ fn options(subject: String, options: &TableOptions) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub(super) fn birth(birth: &Birth) -> Result<(), Refusal> {
-    name("cluster", &birth.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
+pub(super) fn bootstrap(bootstrap: &BootstrapRecord) -> Result<(), Refusal> {
+    name("cluster", &bootstrap.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
     let bad = |subject: &str, explanation: &str| Err(Refusal::new(Reason::BadMembers, subject, explanation));
-    if birth.members.is_empty() || birth.members.len() > MEMBERS_MAX {
-        let explanation = format!("a new cluster must have 1 to {MEMBERS_MAX} members, not {}", birth.members.len());
-        return bad(&format!("cluster {}", birth.name), &explanation);
+    if bootstrap.members.is_empty() || bootstrap.members.len() > MEMBERS_MAX {
+        let explanation =
+            format!("a new cluster must have 1 to {MEMBERS_MAX} members, not {}", bootstrap.members.len());
+        return bad(&format!("cluster {}", bootstrap.name), &explanation);
     }
 
     let mut addresses = BTreeSet::new();
-    for member in &birth.members {
+    for member in &bootstrap.members {
         self::member(member)?;
         for address in [&member.peer_address, &member.client_address] {
             if !addresses.insert(address) {

@@ -149,7 +149,7 @@ impl Ring {
     }
 
     /// The ring of a new cluster: the vnodes are distributed over these nodes, and every placement version is 1.
-    pub fn at_birth(vnode_bits: VnodeBits, nodes: BTreeMap<NodeId, Node>) -> Result<Ring> {
+    pub fn at_bootstrap(vnode_bits: VnodeBits, nodes: BTreeMap<NodeId, Node>) -> Result<Ring> {
         let owners = assign(&members_by_zone(nodes.values()), &Owners::new(), vnode_bits);
         let placements = vec![1; vnode_bits.count() as usize];
         Ring::new(vnode_bits, nodes, owners, placements)

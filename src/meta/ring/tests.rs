@@ -26,7 +26,7 @@ fn node(id: u32, region: &str, zone: &str) -> Node {
 
 fn ring(bits: u8, nodes: &[Node]) -> Ring {
     let nodes = nodes.iter().map(|node| (node.id, node.clone())).collect();
-    Ring::at_birth(VnodeBits::new(bits).unwrap(), nodes).unwrap()
+    Ring::at_bootstrap(VnodeBits::new(bits).unwrap(), nodes).unwrap()
 }
 
 fn keyspace(replication: &[(&str, u32)]) -> Keyspace {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::mutation::view::MutationView;
 use super::record::{self, HEADER_BYTES, Head, Record, RecordKind, named_anew};
 use super::tag::{BATCH_PART_TAGS, PaxosTag, RAISED_TAGS, Reversal};
-use crate::{ColumnId, KeyspaceId, Mutation, MutationName, Result, Stamp, TableId, Token, Vnode, VnodeBits};
+use crate::{ColumnId, KeyspaceId, Mutation, MutationId, Result, Stamp, TableId, Token, Vnode, VnodeBits};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
@@ -54,7 +54,7 @@ impl CheckedRecord {
 
     /// Encodes a record around a mutation that was encoded here, or checked before.
     pub fn around(
-        name: MutationName,
+        name: MutationId,
         keyspace: KeyspaceId,
         stamp: Stamp,
         tag: Option<PaxosTag>,
@@ -65,18 +65,13 @@ impl CheckedRecord {
     }
 
     /// As [`CheckedRecord::around`], for a part of a logged batch.
-    pub fn batch_part(
-        name: MutationName,
-        keyspace: KeyspaceId,
-        stamp: Stamp,
-        mutation: &[u8],
-    ) -> Result<CheckedRecord> {
+    pub fn batch_part(name: MutationId, keyspace: KeyspaceId, stamp: Stamp, mutation: &[u8]) -> Result<CheckedRecord> {
         CheckedRecord::trusted(record::around(name, keyspace, stamp, BATCH_PART_TAGS, mutation))
     }
 
     /// As [`CheckedRecord::around`], for a write of a revert.
     pub fn of_revert(
-        name: MutationName,
+        name: MutationId,
         keyspace: KeyspaceId,
         stamp: Stamp,
         reversal: Reversal,
@@ -124,7 +119,7 @@ impl CheckedRecord {
     }
 
     /// The same mutation with another mutation ID and HLC timestamp. Its cells keep their timestamps.
-    pub fn named_anew(&self, name: MutationName, stamp: Stamp) -> CheckedRecord {
+    pub fn named_anew(&self, name: MutationId, stamp: Stamp) -> CheckedRecord {
         let bytes = named_anew(&self.bytes, self.keyspace, name, stamp);
         CheckedRecord { bytes, kind: RecordKind::Named(name), stamp, ..self.clone() }
     }
@@ -142,7 +137,7 @@ impl CheckedRecord {
     }
 
     /// The keyspace vnode and the mutation ID, if the record has an ID.
-    pub fn name(&self, bits: VnodeBits) -> Option<((KeyspaceId, Vnode), MutationName)> {
+    pub fn name(&self, bits: VnodeBits) -> Option<((KeyspaceId, Vnode), MutationId)> {
         match self.kind {
             RecordKind::Named(name) => Some((self.slice(bits), name)),
             RecordKind::Nameless { .. } => None,

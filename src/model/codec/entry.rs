@@ -155,7 +155,7 @@ pub fn walked_row(
 ///
 /// Small ones are copied. Sharing would update the reference count of `memory`, whose cache line is probably uncached
 /// or held by another core.
-pub fn lone_row(memory: &Bytes, key: &[u8], row: &[u8]) -> Result<(ClusteringKey, EncodedRow)> {
+pub fn decode_single_row(memory: &Bytes, key: &[u8], row: &[u8]) -> Result<(ClusteringKey, EncodedRow)> {
     const COPIED_BYTES_MAX: usize = 1_024;
     let take = |part: &[u8]| match part.len() <= COPIED_BYTES_MAX {
         true => Bytes::copy_from_slice(part),

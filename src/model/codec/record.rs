@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::mutation;
 use super::varint::{Cursor, put_bytes, put_varint};
-use crate::{KeyspaceId, Mutation, MutationName, NodeId, Result, Stamp};
+use crate::{KeyspaceId, Mutation, MutationId, NodeId, Result, Stamp};
 
 const NAMED: u8 = 1;
 const NAMELESS: u8 = 2;
@@ -48,7 +48,7 @@ pub struct Record {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordKind {
     /// A mutation with the ID that its origin assigned.
-    Named(MutationName),
+    Named(MutationId),
     /// Data written back by a read repair or a stream.
     Nameless {
         /// The node that composed the data.
@@ -78,7 +78,7 @@ impl Record {
 }
 
 /// The bytes of the same record with another mutation ID and HLC timestamp.
-pub(super) fn named_anew(record: &[u8], keyspace: KeyspaceId, name: MutationName, stamp: Stamp) -> Bytes {
+pub(super) fn named_anew(record: &[u8], keyspace: KeyspaceId, name: MutationId, stamp: Stamp) -> Bytes {
     let mut out = Vec::with_capacity(record.len());
     put_fixed(&mut out, RecordKind::Named(name), keyspace, stamp);
     out.extend_from_slice(&record[FIXED_BYTES..]);
@@ -86,7 +86,7 @@ pub(super) fn named_anew(record: &[u8], keyspace: KeyspaceId, name: MutationName
 }
 
 /// The bytes of a record, given its encoded tag list and mutation.
-pub(super) fn around(name: MutationName, keyspace: KeyspaceId, stamp: Stamp, tags: &[u8], mutation: &[u8]) -> Bytes {
+pub(super) fn around(name: MutationId, keyspace: KeyspaceId, stamp: Stamp, tags: &[u8], mutation: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(HEADER_BYTES + tags.len() + mutation.len());
     put_fixed(&mut out, RecordKind::Named(name), keyspace, stamp);
     put_bytes(&mut out, tags);
@@ -112,7 +112,7 @@ fn put_fixed(out: &mut Vec<u8>, kind: RecordKind, keyspace: KeyspaceId, stamp: S
     let (code, name) = match kind {
         RecordKind::Named(name) => (NAMED, name),
         RecordKind::Nameless { composer, known_through } => {
-            (NAMELESS, MutationName { origin: composer, incarnation: known_through.0 as u64, sequence: 0 })
+            (NAMELESS, MutationId { origin: composer, incarnation: known_through.0 as u64, sequence: 0 })
         }
     };
 
@@ -152,7 +152,7 @@ impl Head<'_> {
             return Err(cursor.corrupt("invalid node ID 0").into());
         }
         let kind = match (code, sequence) {
-            (NAMED, 1..) => RecordKind::Named(MutationName { origin, incarnation, sequence }),
+            (NAMED, 1..) => RecordKind::Named(MutationId { origin, incarnation, sequence }),
             (NAMELESS, 0) => RecordKind::Nameless { composer: origin, known_through: Stamp(incarnation as i64) },
             _ => return Err(cursor.corrupt(format!("invalid record kind {code:02x} for sequence {sequence}")).into()),
         };

@@ -7,7 +7,7 @@ use super::varint::Reader;
 use super::wire::Wire;
 use crate::change_log::Change;
 use crate::{
-    ColumnId, Deletion, Direction, InertValue, MutationName, Order, PagePosition, Result, Slice, Timestamp, Type, View,
+    ColumnId, Deletion, Direction, InertValue, MutationId, Order, PagePosition, Result, Slice, Timestamp, Type, View,
     ViewAction, ViewChange, ViewCondition, wire_as, wire_enum, wire_struct,
 };
 
@@ -17,7 +17,7 @@ wire_as!(PagePosition, |position, out| put_position(out, position), |reader| rea
 wire_struct!(Timestamp { 0 });
 wire_struct!(Slice { start, end });
 wire_enum!(Direction { 0 => Forward {}, 1 => Reverse {} });
-wire_struct!(MutationName { origin, incarnation, sequence });
+wire_struct!(MutationId { origin, incarnation, sequence });
 wire_struct!(Change { id, stamp, mutation });
 wire_struct!(ColumnId { 0 });
 

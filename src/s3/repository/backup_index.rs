@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use trefoil_backup::objects::objects::list_id::ListId;
-use trefoil_backup::objects::{Condemned, Index, IndexEntry, Listed};
+use trefoil_backup::objects::{DeletionList, Index, IndexEntry, Listed};
 use uuid::Uuid;
 
 use super::damage::is_damage;
@@ -253,12 +253,12 @@ impl Repository {
         let mut backups: BTreeSet<Uuid> =
             record.expired.iter().copied().filter(|backup| !record.without_logs.contains(backup)).collect();
 
-        for key in self.keys_below(layout::CONDEMNED).await? {
+        for key in self.keys_below(layout::DELETION_LISTS).await? {
             // Such a list has only log chunks or SSTables.
-            if layout::parse_backup(layout::CONDEMNED, &key).and_then(ListId::parse).is_some() {
+            if layout::parse_backup(layout::DELETION_LISTS, &key).and_then(ListId::parse).is_some() {
                 continue;
             }
-            let marked = match self.read_if_present(key, Condemned::decode).await {
+            let marked = match self.read_if_present(key, DeletionList::decode).await {
                 Err(error) if is_damage(&error) => None,
                 list => list?,
             };

@@ -84,8 +84,8 @@ impl Writers<'_> {
 
     /// When the last chunk of a node's log was written.
     async fn archived_at_s(&self, node: NodeId) -> Result<Option<i64>> {
-        let Some(number) = self.repository.last_piece(node, 0).await? else { return Ok(None) };
-        Ok(self.repository.store.head(&layout::piece(node, number)).await?.map(|chunk| chunk.modified_at_s))
+        let Some(number) = self.repository.last_chunk(node, 0).await? else { return Ok(None) };
+        Ok(self.repository.store.head(&layout::chunk(node, number)).await?.map(|chunk| chunk.modified_at_s))
     }
 
     async fn describe_record(&self, key: &str) -> Result<String> {

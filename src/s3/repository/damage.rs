@@ -77,7 +77,7 @@ impl DamageRecords<'_> {
     async fn should_exist(self, key: &str) -> Result<bool> {
         Ok(match Key::parse(key) {
             Some(Key::Manifest(backup)) => self.0.index().await?.entries.iter().any(|entry| entry.backup == backup),
-            Some(Key::Piece(node, number)) => self.0.last_piece(node, number).await?.is_some(),
+            Some(Key::LogChunk(node, number)) => self.0.last_chunk(node, number).await?.is_some(),
             _ => true,
         })
     }
@@ -201,7 +201,7 @@ impl Search<'_> {
                     Some(node) => nodes.extend([node]),
                     None => nodes.extend(&all),
                 },
-                Some(Key::Piece(node, number)) if self.needs_chunk(manifest, node, number) => {
+                Some(Key::LogChunk(node, number)) if self.needs_chunk(manifest, node, number) => {
                     found.extend([key.clone()])
                 }
                 Some(Key::Part(backup, node)) if backup == manifest.backup => nodes.extend([node]),
@@ -229,7 +229,7 @@ impl Search<'_> {
     }
 
     fn needs_chunk(&mut self, manifest: &Manifest, node: NodeId, number: u64) -> bool {
-        let listed = manifest.pieces.iter().filter(|piece| piece.node == node && piece.number <= number);
-        listed.map(|piece| piece.number).max().is_some_and(|last| self.chunks.insert((node, number)) || last == number)
+        let listed = manifest.chunks.iter().filter(|chunk| chunk.node == node && chunk.number <= number);
+        listed.map(|chunk| chunk.number).max().is_some_and(|last| self.chunks.insert((node, number)) || last == number)
     }
 }

@@ -45,7 +45,7 @@ impl Repository {
         }
         if self.buckets().is_some() {
             manifest.parts.retain(|part| logs.contains_key(&part.node));
-            manifest.pieces.retain(|piece| logs.contains_key(&piece.node));
+            manifest.chunks.retain(|chunk| logs.contains_key(&chunk.node));
         }
 
         let is_lacking = |node: &&NodeId| !manifest.parts.iter().any(|part| part.node == **node);
@@ -74,10 +74,10 @@ impl Repository {
         let mut after: Option<String> = None;
         loop {
             let page = self.store.list(layout::LOGS, after.as_deref()).await?;
-            nodes.extend(page.objects.iter().filter_map(|it| layout::parse_piece(&it.key)).map(|(node, _)| node));
+            nodes.extend(page.objects.iter().filter_map(|it| layout::parse_chunk(&it.key)).map(|(node, _)| node));
 
             let Some(last) = page.objects.last().filter(|_| page.more) else { return Ok(nodes) };
-            after = nodes.last().map(|node| layout::piece(*node, u64::MAX)).max(Some(last.key.clone()));
+            after = nodes.last().map(|node| layout::chunk(*node, u64::MAX)).max(Some(last.key.clone()));
         }
     }
 }

@@ -61,8 +61,8 @@ impl Repository {
     /// Lists the log chunks of a node that exist in the range `numbers`.
     pub async fn chunks_in(&self, node: NodeId, numbers: RangeInclusive<u64>) -> Result<Vec<Listed>> {
         let prefix = layout::log_of(node);
-        let last = layout::piece(node, *numbers.end());
-        let mut after = layout::piece(node, numbers.start().saturating_sub(1));
+        let last = layout::chunk(node, *numbers.end());
+        let mut after = layout::chunk(node, numbers.start().saturating_sub(1));
         let mut chunks = Vec::new();
 
         while after < last {

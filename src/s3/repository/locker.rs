@@ -273,7 +273,7 @@ impl<'a> Locker<'a> {
             for (manifest, firsts) in manifests.iter().zip(&mut firsts) {
                 let add = |part: Part| {
                     pass.add(&part);
-                    firsts.insert(part.node, part.first_piece);
+                    firsts.insert(part.node, part.first_chunk);
                 };
                 self.is_complete &= for_each_part(self.repository, manifest, add).await?;
             }
@@ -292,8 +292,8 @@ impl<'a> Locker<'a> {
     async fn chunks_of(&self, manifest: &Manifest, firsts: BTreeMap<NodeId, u64>) -> Result<Vec<Chunks>> {
         let through_s = self.repository.store.head(&manifest.key()).await?.map_or(i64::MIN, |meta| meta.modified_at_s);
         let chunks = firsts.into_iter().map(|(node, first)| {
-            let listed = manifest.pieces.iter().filter(|piece| piece.node == node);
-            Chunks { node, first, last: listed.map(|piece| piece.number).max().unwrap_or(0), through_s }
+            let listed = manifest.chunks.iter().filter(|chunk| chunk.node == node);
+            Chunks { node, first, last: listed.map(|chunk| chunk.number).max().unwrap_or(0), through_s }
         });
         Ok(chunks.collect())
     }
@@ -305,8 +305,8 @@ impl<'a> Locker<'a> {
         // Keys sort as the runs do.
         let mut after = String::new();
         for Chunks { node, first, last, through_s } in runs {
-            after = after.max(layout::piece(node, first.saturating_sub(1)));
-            let last = layout::piece(node, last);
+            after = after.max(layout::chunk(node, first.saturating_sub(1)));
+            let last = layout::chunk(node, last);
             let mut has_more = true;
             while has_more {
                 let mut page = self.repository.store.list(&layout::log_of(node), Some(&after)).await?;

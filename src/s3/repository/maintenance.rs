@@ -155,7 +155,7 @@ impl Maintenance<'_> {
     /// When the cluster last archived a log chunk, by its nodes' clocks. Takes a few requests for each node.
     pub async fn last_archived(self) -> Result<Option<Stamp>> {
         let last_of = |node| async move {
-            let Some(number) = self.0.last_piece(node, 0).await? else { return Ok(None) };
+            let Some(number) = self.0.last_chunk(node, 0).await? else { return Ok(None) };
             match self.0.head(node, number).await {
                 Err(error) if is_damage(&error) || error.is_archived() => Ok(None),
                 head => head.map(|head| Some(head.made_at)),

@@ -78,7 +78,7 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::{ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
+use trefoil_backup::objects::{ListedPart, LogChunk, LogChunkHead, Manifest, Part, RequiredRegions, layout};
 pub use trefoil_backup::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use trefoil_meta::metadata::Removed;
 use trefoil_model::NodeId;
@@ -104,7 +104,7 @@ pub use self::origins::{ORIGINS_MAX, Origin, OriginTable};
 pub use self::past::{Cleared, Past, Reading, Refused};
 pub use self::point_in_time::Moment;
 pub use self::prune::report::PruneCounts;
-pub use self::prune::{CONDEMNED_US, Prune, Pruned};
+pub use self::prune::{DELETION_DELAY_US, Prune, Pruned};
 pub use self::read::TableAt;
 use self::read::bypass::Bypass;
 pub use self::read::partitions::{PartitionAt, PartitionReader};
@@ -240,14 +240,14 @@ impl Repository {
     }
 
     /// Lists the numbers of a node's log chunks from `first` on, in ascending order.
-    pub async fn pieces(&self, node: NodeId, first: u64) -> Result<Vec<u64>> {
+    pub async fn chunks(&self, node: NodeId, first: u64) -> Result<Vec<u64>> {
         let prefix = layout::log_of(node);
         let mut numbers = Vec::new();
-        let mut after = first.checked_sub(1).map(|before| layout::piece(node, before));
+        let mut after = first.checked_sub(1).map(|before| layout::chunk(node, before));
         loop {
             let page = self.store.list(&prefix, after.as_deref()).await?;
             after = page.objects.last().map(|object| object.key.clone());
-            let keys = page.objects.iter().filter_map(|object| layout::parse_piece(&object.key));
+            let keys = page.objects.iter().filter_map(|object| layout::parse_chunk(&object.key));
             numbers.extend(keys.filter(|chunk| !self.bypass.avoided.contains(chunk)).map(|(_, number)| number));
             if !page.more {
                 return Ok(numbers);
@@ -256,7 +256,7 @@ impl Repository {
     }
 
     /// The highest chunk number above `after` in a node's log. It takes a logarithmic number of listings.
-    pub async fn last_piece(&self, node: NodeId, after: u64) -> Result<Option<u64>> {
+    pub async fn last_chunk(&self, node: NodeId, after: u64) -> Result<Option<u64>> {
         let prefix = layout::log_of(node);
 
         // There is a chunk numbered `low`, unless that is `after`, and none above `high`.
@@ -265,8 +265,8 @@ impl Repository {
         let mut jump = 0_u64;
         while low < high {
             let probe = low + jump.min((high - low) / 2);
-            let page = self.store.list(&prefix, Some(&layout::piece(node, probe))).await?;
-            let last = page.objects.iter().rev().find_map(|listed| layout::parse_piece(&listed.key));
+            let page = self.store.list(&prefix, Some(&layout::chunk(node, probe))).await?;
+            let last = page.objects.iter().rev().find_map(|listed| layout::parse_chunk(&listed.key));
             match last {
                 None => (high, jump) = (probe, (probe - low) / 2),
                 Some((_, last)) if page.more => (low, jump) = (last, jump.saturating_mul(2).max(1_000)),
@@ -278,18 +278,18 @@ impl Repository {
     }
 
     /// Reads the header of a log chunk.
-    pub async fn head(&self, node: NodeId, number: u64) -> Result<PieceHead> {
+    pub async fn head(&self, node: NodeId, number: u64) -> Result<LogChunkHead> {
         Ok(self.head_within(node, number, HEAD_BYTES).await?.0)
     }
 
     /// Reads the header of a log chunk, and returns whether it lay within the first `bytes`. If not, it took another
     /// request.
-    async fn head_within(&self, node: NodeId, number: u64, bytes: u64) -> Result<(PieceHead, bool)> {
-        let key = layout::piece(node, number);
+    async fn head_within(&self, node: NodeId, number: u64, bytes: u64) -> Result<(LogChunkHead, bool)> {
+        let key = layout::chunk(node, number);
         let mut wanted = bytes;
         loop {
             let object = self.store.first(&key, wanted).await?;
-            match decoded(&key, PieceHead::read(&key, &object.bytes))? {
+            match decoded(&key, LogChunkHead::read(&key, &object.bytes))? {
                 Ok(head) => {
                     self.check_own_cluster(&key, head.cluster)?;
                     return Ok((head, wanted == bytes));
@@ -301,15 +301,15 @@ impl Repository {
     }
 
     /// Reads a whole log chunk. A skipped chunk is returned without its records.
-    pub async fn piece(&self, node: NodeId, number: u64) -> Result<Piece> {
-        let key = layout::piece(node, number);
+    pub async fn chunk(&self, node: NodeId, number: u64) -> Result<LogChunk> {
+        let key = layout::chunk(node, number);
         if self.skipped().contains(&key) {
-            return Ok(Piece::without_records(self.head(node, number).await?));
+            return Ok(LogChunk::without_records(self.head(node, number).await?));
         }
 
-        let piece = decoded(&key, Piece::decode(&key, &self.get(&key).await?))?;
-        self.check_own_cluster(&key, piece.head.cluster)?;
-        Ok(piece)
+        let chunk = decoded(&key, LogChunk::decode(&key, &self.get(&key).await?))?;
+        self.check_own_cluster(&key, chunk.head.cluster)?;
+        Ok(chunk)
     }
 
     /// Reads and decodes every object under `prefix`, in any order.

@@ -78,7 +78,7 @@ impl Repository {
             starts.push((
                 log.part.node,
                 log.first_later(),
-                log.pieces.last().map_or(log.part.position, |head| head.to),
+                log.chunks.last().map_or(log.part.position, |head| head.to),
             ));
         }
 
@@ -156,7 +156,7 @@ impl Repository {
 
     /// Adds a node's chunks from the last one back to `first`, or to the last one before `cut`.
     async fn survey(&self, salvage: &mut Salvage, node: NodeId, first: u64, cut: Option<Stamp>) -> Result<()> {
-        let mut numbers = self.pieces(node, first).await?;
+        let mut numbers = self.chunks(node, first).await?;
         while !numbers.is_empty() {
             let mut reads = Vec::new();
             for number in numbers.split_off(numbers.len().saturating_sub(AT_ONCE)) {

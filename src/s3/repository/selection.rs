@@ -105,7 +105,7 @@ impl Repository {
 
         for log in &base.logs {
             writes.merge(&log.writes);
-            writes.add_pace(&log.pieces);
+            writes.add_pace(&log.chunks);
             if !log.is_open() && with_data.contains(&log.part.node) {
                 unread.push((log.part.node, log.next()));
             }
@@ -116,7 +116,7 @@ impl Repository {
             region.is_some_and(|region| keyspaces.iter().any(|keyspace| keyspace.regions.contains_key(region)))
         });
         for (node, first) in unread {
-            if let Some(last) = self.last_piece(node, first.saturating_sub(1)).await?
+            if let Some(last) = self.last_chunk(node, first.saturating_sub(1)).await?
                 && !self.bypass.avoided.contains(&(node, last))
             {
                 writes.add_after_gap(&self.head(node, last).await?);
@@ -208,9 +208,9 @@ impl Repository {
 
         let needed = if when == When::Latest { ragged_end(base) } else { base.at() };
         for absent in &base.manifest.absent {
-            if let Some(last) = self.last_piece(absent.node, 0).await?
+            if let Some(last) = self.last_chunk(absent.node, 0).await?
                 && (self.bypass.avoided.contains(&(absent.node, last))
-                    || self.head(absent.node, last).await?.told >= needed)
+                    || self.head(absent.node, last).await?.reported >= needed)
             {
                 return Ok(true);
             }
@@ -321,7 +321,7 @@ fn better(preferred: Reached, other: Option<Reached>, when: When) -> Reached {
 fn ragged_end(base: &Reached) -> Stamp {
     let mut pace = ArchivedWrites::default();
     for log in &base.logs {
-        pace.add_pace(&log.pieces);
+        pace.add_pace(&log.chunks);
     }
     pace.ragged_end(base.latest())
 }

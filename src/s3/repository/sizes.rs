@@ -78,12 +78,12 @@ impl Repository {
         let prefix = layout::log_of(node);
         let first = self.store.list(&prefix, None).await?;
         let listed: u64 = first.objects.iter().map(|listed| listed.bytes).sum();
-        let seen = first.objects.iter().rev().find_map(|listed| layout::parse_piece(&listed.key));
+        let seen = first.objects.iter().rev().find_map(|listed| layout::parse_chunk(&listed.key));
         let Some((_, seen)) = seen.filter(|_| first.more) else { return Ok((listed, false)) };
 
-        let last = self.last_piece(node, seen).await?.unwrap_or(seen);
+        let last = self.last_chunk(node, seen).await?.unwrap_or(seen);
         let after = seen.max(last.saturating_sub(first.objects.len() as u64));
-        let newest = self.store.list(&prefix, Some(&layout::piece(node, after))).await?.objects;
+        let newest = self.store.list(&prefix, Some(&layout::chunk(node, after))).await?.objects;
         let mean = newest.iter().map(|listed| listed.bytes).sum::<u64>() as f64 / newest.len().max(1) as f64;
         Ok((listed.saturating_add((mean * (last - seen) as f64).round() as u64), after > seen))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::iter::from_fn;
 
 use futures_util::StreamExt;
-use trefoil_backup::objects::{Listed, ListedPart, ListedPiece, Manifest, Part, Scope};
+use trefoil_backup::objects::{Listed, ListedChunk, ListedPart, Manifest, Part, Scope};
 use trefoil_backup::restore::Resolved;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, TableId};
@@ -86,8 +86,8 @@ impl Verifier<'_> {
         for listed in &manifest.parts {
             found.count(listed.object.bytes);
         }
-        for piece in &manifest.pieces {
-            self.verify_piece(&mut found, piece).await?;
+        for chunk in &manifest.chunks {
+            self.verify_chunk(&mut found, chunk).await?;
         }
         self.verify_files(&mut found, &manifest, None, progress).await?;
 
@@ -146,7 +146,7 @@ impl Verifier<'_> {
         let mut runs: BTreeSet<(NodeId, u64, u64)> = BTreeSet::new();
         runs.extend(origin.plan.salvage.iter().map(|run| (run.node, run.first, run.last)));
         for (node, source) in &origin.moment.sources {
-            runs.extend(source.pieces.last().map(|last| (*node, source.part.first_piece, last.number)));
+            runs.extend(source.chunks.last().map(|last| (*node, source.part.first_chunk, last.number)));
         }
 
         // Runs may overlap.
@@ -155,9 +155,9 @@ impl Verifier<'_> {
             for number in first..=last {
                 if Some((node, number)) > highest {
                     highest = Some((node, number));
-                    let piece = self.repository.piece(node, number).await;
-                    let piece = found.unless_faulty(layout::piece(node, number), piece)?;
-                    found.count(piece.map_or(0, |piece| piece.bytes()));
+                    let chunk = self.repository.chunk(node, number).await;
+                    let chunk = found.unless_faulty(layout::chunk(node, number), chunk)?;
+                    found.count(chunk.map_or(0, |chunk| chunk.bytes()));
                 }
             }
         }
@@ -217,8 +217,8 @@ impl Verifier<'_> {
         Ok((file, fault))
     }
 
-    async fn verify_piece(&self, found: &mut Verified, listed: &ListedPiece) -> Result<()> {
-        let key = layout::piece(listed.node, listed.number);
+    async fn verify_chunk(&self, found: &mut Verified, listed: &ListedChunk) -> Result<()> {
+        let key = layout::chunk(listed.node, listed.number);
         found.count(listed.object.bytes);
         let Some(bytes) = found.unless_faulty(key.clone(), self.repository.get(&key).await)? else { return Ok(()) };
         if Listed::of(&bytes) != listed.object {
@@ -226,9 +226,9 @@ impl Verifier<'_> {
             return Ok(());
         }
 
-        let piece = decoded(&key, trefoil_backup::objects::Piece::decode(&key, &bytes));
+        let chunk = decoded(&key, trefoil_backup::objects::LogChunk::decode(&key, &bytes));
         let whole =
-            piece.and_then(|piece| decoded(&key, piece.for_each(|logged| logged.record.mutation()?.check().map(drop))));
+            chunk.and_then(|chunk| decoded(&key, chunk.for_each(|logged| logged.record.mutation()?.check().map(drop))));
         found.unless_faulty(key, whole)?;
         Ok(())
     }

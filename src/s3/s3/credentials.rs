@@ -56,14 +56,14 @@ impl CachedCredentials {
             return Ok(credentials.clone());
         }
 
-        let told = provider.provide_credentials().await.and_then(|told| checked(told, now));
-        match (told, &*last) {
-            (Ok(told), _) => {
-                let left = told.expiry().map(|expiry| expiry.duration_since(now).unwrap_or_default());
+        let reported = provider.provide_credentials().await.and_then(|reported| checked(reported, now));
+        match (reported, &*last) {
+            (Ok(reported), _) => {
+                let left = reported.expiry().map(|expiry| expiry.duration_since(now).unwrap_or_default());
                 // Short-lived credentials are held for half their life, or every request would ask the provider.
                 let held = left.map_or(REFRESH_INTERVAL, |left| left.saturating_sub(REFRESH_MARGIN).max(left / 2));
-                *last = Some((told.clone(), now + held));
-                Ok(told)
+                *last = Some((reported.clone(), now + held));
+                Ok(reported)
             }
             // The refresh starts before the old credentials expire, so they can be used while the provider fails.
             (Err(_), Some((before, _))) if before.expiry().is_none_or(|expiry| now < expiry) => Ok(before.clone()),

@@ -54,14 +54,14 @@ impl Streamed {
         let left = RemainingBytes::new(source.bytes().into());
         let (sender, receiver) = mpsc::channel(AHEAD);
         let failure = SourceFailure::default();
-        let told = failure.clone();
+        let reported = failure.clone();
 
         spawn_blocking(move || {
             let mut source = InOrder::new(source);
             for _ in 0..parts {
                 let part = source.next(PART_BYTES).map_err(|failed| source_read_error(place.clone(), &failed));
                 let is_last = part.is_err();
-                *told.lock() = part.as_ref().err().cloned();
+                *reported.lock() = part.as_ref().err().cloned();
                 // A failed send means that the request has ended.
                 if sender.blocking_send(part).is_err() || is_last {
                     return;

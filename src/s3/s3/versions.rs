@@ -123,7 +123,7 @@ impl<'a> VersionWalk<'a> {
 /// Whether a key, below any prefix and cluster, holds data that Trefoil writes only once.
 fn is_backup_data(key: &str) -> bool {
     let mut tails = key.match_indices('/').filter_map(|(at, _)| Key::parse(&key[at + 1..]));
-    tails.any(|key| matches!(key, Key::File(..) | Key::Piece(..) | Key::Part(..) | Key::Manifest(_)))
+    tails.any(|key| matches!(key, Key::File(..) | Key::LogChunk(..) | Key::Part(..) | Key::Manifest(_)))
 }
 
 impl S3 {

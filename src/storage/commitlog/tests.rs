@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Error, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Result, Stamp, TableId, VnodeBits,
+    Error, Identity, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Result, Stamp, TableId, VnodeBits,
 };
 
 use super::frames::WINDOW_BYTES;
@@ -35,7 +35,7 @@ fn record(number: u64, size: usize) -> CheckedRecord {
     let kind = if number % 7 == 6 {
         RecordKind::Nameless { composer: origin, known_through: Stamp(0) }
     } else {
-        RecordKind::Named(MutationName { origin, incarnation: 5, sequence: number + 1 })
+        RecordKind::Named(MutationId { origin, incarnation: 5, sequence: number + 1 })
     };
     CheckedRecord::encode(kind, KeyspaceId(1), Stamp(number as i64), &mutation)
 }

@@ -19,7 +19,7 @@ use trefoil_model::cold::ColdSort;
 use trefoil_model::{Direction, Fragment, Merge, PartitionHeader, PartitionKey, Result, Stream};
 
 use super::pace::Steps;
-use crate::sstable::{Progress, Sstable, Through};
+use crate::sstable::{Progress, SequentialScan, Sstable};
 
 /// Merges files of one table into `sink`. Only the files that overlap the current position hold buffers.
 pub fn merge(mut files: Vec<Arc<Sstable>>, steps: &mut Steps<'_>, sink: &mut impl Sink) -> Result<()> {
@@ -39,7 +39,7 @@ fn first_partition(file: &Sstable) -> Option<&PartitionKey> {
 struct Merging {
     /// The files that begin after the current position, with the next one last.
     waiting: Vec<Arc<Sstable>>,
-    sources: Vec<Through>,
+    sources: Vec<SequentialScan>,
     /// The sources whose next partition has the lowest key.
     having: Vec<usize>,
     /// The sources that are positioned at a row of the current partition, ordered by that row's key.
@@ -218,7 +218,7 @@ fn push_merged(mut merged: Merge<EncodedRow, Rest<'_>>, steps: &mut Steps<'_>, s
 
 /// A stream of a partition header, followed by the rest of that partition from `source`.
 struct Rest<'a> {
-    source: &'a mut Through,
+    source: &'a mut SequentialScan,
     header: Option<PartitionHeader<EncodedRow>>,
 }
 

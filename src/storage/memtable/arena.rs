@@ -17,7 +17,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::codec::entry::lone_row;
+use trefoil_model::codec::entry::decode_single_row;
 use trefoil_model::codec::row::{self, Merged};
 use trefoil_model::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
 use trefoil_model::{ClusteringKey, PartitionKey, Result, Token};
@@ -260,11 +260,11 @@ impl Arena {
         (owned_key(key), EncodedRow::trusted(row))
     }
 
-    /// Like `row`, for a point lookup that reads no other row; see [`lone_row`].
-    pub(super) fn lone_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
+    /// Like `row`, for a point lookup that reads no other row; see [`decode_single_row`].
+    pub(super) fn decode_single_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
         let Storage::Full(chunk) = self.storage(place) else { return self.row(place) };
         let (key, row) = fields_in(chunk, place);
-        lone_row(chunk, key, row).expect("it was a key when it was put")
+        decode_single_row(chunk, key, row).expect("it was a key when it was put")
     }
 
     #[cold]

@@ -31,7 +31,7 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::{
-    Deletion, Direction, Glance, PartitionKey, RangeDeletion, Result, ScanRange, Slice, Stream, Timestamp, Token,
+    Deletion, Direction, PartitionKey, PointLookup, RangeDeletion, Result, ScanRange, Slice, Stream, Timestamp, Token,
 };
 
 mod arena;
@@ -194,9 +194,9 @@ impl Memtable {
     }
 
     /// A point lookup: the fast path for reading a slice of a partition that holds at most one row.
-    pub fn glance(&self, key: &PartitionKey, slice: &Slice) -> Glance<EncodedRow> {
+    pub fn point_lookup(&self, key: &PartitionKey, slice: &Slice) -> PointLookup<EncodedRow> {
         let shard = self.shards[shard_of(key.token())].read();
-        shard.partition(key).map_or(Glance::Absent, |partition| partition.glance(slice, &shard.arena))
+        shard.partition(key).map_or(PointLookup::Absent, |partition| partition.point_lookup(slice, &shard.arena))
     }
 
     /// Streams every partition of `range` in order, each within `slices` and in `direction`. It reads in batches, as

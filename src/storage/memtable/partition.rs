@@ -12,8 +12,8 @@ use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::codec::row::{self, Touch};
 use trefoil_model::codec::sink::Sink;
 use trefoil_model::{
-    Bound, ClusteringKey, Deletion, Direction, Fragment, Glance, Lone, PartitionHeader, PartitionKey, RangeDeletion,
-    Ranges, Result, Slice,
+    Bound, ClusteringKey, Deletion, Direction, Fragment, PartitionHeader, PartitionKey, PointLookup, RangeDeletion,
+    Ranges, Result, SingleRow, Slice,
 };
 
 use super::arena::{Arena, Place};
@@ -169,26 +169,30 @@ impl Partition {
 
     /// Starts a read, and returns the partition's header.
     pub(super) fn begin(&self, key: &PartitionKey, cursor: &mut Cursor) -> Fragment<EncodedRow> {
-        cursor.told = self.deletion();
+        cursor.reported = self.deletion();
         let static_row = self.rare.as_deref().and_then(Rare::static_row);
         Fragment::Partition(PartitionHeader { key: key.clone(), deletion: self.deletion(), static_row })
     }
 
     /// A point lookup: returns the contents of the slice if it holds at most one row.
-    pub(super) fn glance(&self, slice: &Slice, arena: &Arena) -> Glance<EncodedRow> {
+    pub(super) fn point_lookup(&self, slice: &Slice, arena: &Arena) -> PointLookup<EncodedRow> {
         let rare = self.rare.as_deref();
         if rare.is_some_and(|rare| !rare.ranges.is_empty()) {
-            return Glance::More;
+            return PointLookup::More;
         }
 
         let mut rows = self.rows.within(slice, Direction::Forward, arena);
         let row = rows.next();
         if row.is_some() && rows.next().is_some() {
-            return Glance::More;
+            return PointLookup::More;
         }
 
         let static_row = rare.and_then(Rare::static_row);
-        Glance::Lone(Lone { deletion: self.deletion(), static_row, row: row.map(|place| arena.lone_row(place)) })
+        PointLookup::SingleRow(SingleRow {
+            deletion: self.deletion(),
+            static_row,
+            row: row.map(|place| arena.decode_single_row(place)),
+        })
     }
 
     /// The rows within `slice`. `None` if the partition has a static row, or a tombstone that encloses any part of the
@@ -240,8 +244,8 @@ impl Partition {
     /// If the partition was deleted after the reader saw the tombstone `told`, returns the range tombstones plus one
     /// that covers `rest`. The reader has already passed the header, and the rows that the deletion dropped here may
     /// still exist in SSTables.
-    fn late_deletion(&self, told: Option<Deletion>, rest: &Slice) -> Option<Ranges> {
-        let rare = self.rare.as_ref().filter(|rare| rare.deletion > told)?;
+    fn late_deletion(&self, reported: Option<Deletion>, rest: &Slice) -> Option<Ranges> {
+        let rare = self.rare.as_ref().filter(|rare| rare.deletion > reported)?;
         let mut ranges = rare.ranges.clone();
         ranges.add(rest.start.clone(), rest.end.clone(), rare.deletion?);
         Some(ranges)
@@ -251,7 +255,7 @@ impl Partition {
     pub(super) fn gather(&self, cursor: &mut Cursor, batch: &mut Batch, arena: &Arena) -> Progress {
         let direction = cursor.direction;
         while let Some(slice) = cursor.slices.last() {
-            let late = self.late_deletion(cursor.told, slice);
+            let late = self.late_deletion(cursor.reported, slice);
             let ranges =
                 late.as_ref().or(self.rare.as_ref().map(|rare| &rare.ranges)).filter(|ranges| !ranges.is_empty());
 
@@ -313,7 +317,7 @@ pub(super) struct Cursor {
     slices: Vec<Slice>,
     direction: Direction,
     /// The partition tombstone at the start of the read.
-    told: Option<Deletion>,
+    reported: Option<Deletion>,
     /// The range tombstone that is open for the reader.
     pub(super) in_force: Option<Deletion>,
 }
@@ -325,7 +329,7 @@ impl Cursor {
         if direction == Direction::Forward {
             slices.reverse();
         }
-        Cursor { slices, direction, told: None, in_force: None }
+        Cursor { slices, direction, reported: None, in_force: None }
     }
 
     fn cut_at(&mut self, bound: Bound) {

@@ -14,7 +14,7 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::{
-    Direction, Fragment, Glance, Mutation, PartitionHeader, PartitionKey, Row, ScanRange, Slice, Stream, Token,
+    Direction, Fragment, Mutation, PartitionHeader, PartitionKey, PointLookup, Row, ScanRange, Slice, Stream, Token,
     TokenRange,
 };
 
@@ -442,11 +442,13 @@ fn partitions_of_one_token_are_told_apart_and_scanned_in_order() {
     }
     assert_eq!(table.partitions(), 7);
     for (number, key) in keys.iter().enumerate() {
-        let Glance::Lone(lone) = table.glance(key, &Slice::one(&row_key(3))) else { panic!("a row is missing") };
-        assert_eq!(lone.row.unwrap().1.decode().unwrap(), value(&format!("{number}"), 1));
+        let PointLookup::SingleRow(single) = table.point_lookup(key, &Slice::one(&row_key(3))) else {
+            panic!("a row is missing")
+        };
+        assert_eq!(single.row.unwrap().1.decode().unwrap(), value(&format!("{number}"), 1));
     }
     let absent = PartitionKey::with_token(Token(5), "e".into());
-    assert_eq!(table.glance(&absent, &Slice::all()), Glance::Absent);
+    assert_eq!(table.point_lookup(&absent, &Slice::all()), PointLookup::Absent);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::hint::black_box;
 
-use trefoil_model::{KeyspaceId, MutationName, Vnode};
+use trefoil_model::{KeyspaceId, MutationId, Vnode};
 
 use super::ReceivedSet;
 
@@ -20,7 +20,7 @@ pub struct Gathered {
 
 impl Gathered {
     /// Adds a mutation ID, and returns whether it is new.
-    pub fn add(&mut self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
+    pub fn add(&mut self, slice: (KeyspaceId, Vnode), name: MutationId) -> bool {
         self.sets.entry(slice).or_default().add(name)
     }
 
@@ -57,7 +57,7 @@ impl Gathered {
         self.sets.keys()
     }
 
-    pub fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
+    pub fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationId) -> bool {
         self.sets.get(&slice).is_some_and(|names| names.contains(name))
     }
 

@@ -10,7 +10,7 @@ use trefoil_model::Stamp;
 use trefoil_model::cold::CollectMap;
 
 use super::Slice;
-use super::told::Reconciled;
+use super::reported_state::Reconciled;
 
 /// The reconciled watermarks of the last two saves.
 #[derive(Debug, Default)]

@@ -27,17 +27,17 @@ use std::collections::BTreeMap;
 use runs::{Intervals, Run, Runs};
 
 use trefoil_model::codec::varint::{Reader, put_varint};
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Vnode};
+use trefoil_model::{KeyspaceId, MutationId, NodeId, Result, Vnode};
 
 pub mod exchange;
 pub mod gathered;
+pub mod id_allocator;
 pub mod lagged;
-pub mod namer;
 pub mod report;
+pub mod reported_state;
 mod runs;
 #[cfg(test)]
 mod tests;
-pub mod told;
 
 /// One vnode of one keyspace. Each has its own received set.
 pub type Slice = (KeyspaceId, Vnode);
@@ -62,7 +62,7 @@ trefoil_model::wire_as!(ReceivedSet, |set, out| ReceivedSet::encode(set, out), |
 
 impl ReceivedSet {
     /// Adds a mutation ID, and returns whether it is new. Sequence number 0 identifies no mutation and is never added.
-    pub fn add(&mut self, name: MutationName) -> bool {
+    pub fn add(&mut self, name: MutationId) -> bool {
         if name.sequence == 0 {
             return false;
         }
@@ -76,7 +76,7 @@ impl ReceivedSet {
     }
 
     /// Whether the set contains the mutation ID.
-    pub fn contains(&self, name: MutationName) -> bool {
+    pub fn contains(&self, name: MutationId) -> bool {
         let intervals =
             self.runs.get(&(name.origin, name.incarnation)).map_or(&[][..], |intervals| intervals.as_slice());
         let at = intervals.partition_point(|interval| interval.last < name.sequence);

@@ -20,7 +20,7 @@ use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::{KeyspaceId, Result, Stamp, Vnode};
 
 use super::Slice;
-use super::told::Told;
+use super::reported_state::ReportedState;
 
 /// The format version, which is the first byte of an encoded report.
 const VERSION: u8 = 1;
@@ -63,7 +63,7 @@ pub struct SliceReport {
     pub placement: u64,
     /// The sender's mutation IDs, or `None` while the vnode awaits a rebuild and the sender does not count as a
     /// replica.
-    pub told: Option<Told>,
+    pub reported: Option<ReportedState>,
 }
 
 impl Report {
@@ -82,8 +82,8 @@ impl Report {
 
         out.extend_from_slice(&self.closed_through.0.to_le_bytes());
         put_varint(&mut out, self.slices.len() as u64);
-        for (slice, told) in &self.slices {
-            told.encode(*slice, &mut out);
+        for (slice, reported) in &self.slices {
+            reported.encode(*slice, &mut out);
         }
         out
     }
@@ -129,23 +129,23 @@ impl SliceReport {
         put_varint(out, u64::from(keyspace.0));
         put_varint(out, u64::from(vnode.0));
         put_varint(out, self.placement);
-        match &self.told {
+        match &self.reported {
             None => out.push(REBUILT),
-            Some(told) => {
+            Some(reported) => {
                 out.push(WHOLE);
-                told.encode(out);
+                reported.encode(out);
             }
         }
     }
 
     fn decode(reader: &mut Reader) -> Result<SliceReport> {
         let placement = reader.varint()?;
-        let told = match reader.u8()? {
+        let reported = match reader.u8()? {
             REBUILT => None,
-            WHOLE => Some(Told::decode(reader)?),
+            WHOLE => Some(ReportedState::decode(reader)?),
             other => return Err(reader.corrupt(format!("unknown vnode state {other}")).into()),
         };
-        Ok(SliceReport { placement, told })
+        Ok(SliceReport { placement, reported })
     }
 }
 

@@ -7,28 +7,30 @@ use bytes::Bytes;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::codec::varint::Reader;
-use trefoil_model::{KeyspaceId, MutationName, NodeId, Result, Stamp, Vnode};
+use trefoil_model::{KeyspaceId, MutationId, NodeId, Result, Stamp, Vnode};
 
 use super::gathered::Gathered;
-use super::namer::{CEILING_STEP_US, CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
-use super::told::Floors;
+use super::id_allocator::{
+    CLOCK_BOUND_STEP_US, CLOCK_BOUND_STEP_US_MAX, ClockAhead, HybridClock, MutationIdAllocator, Tick,
+};
+use super::reported_state::IncarnationWatermarks;
 use super::{Interval, ReceivedSet};
 
-type Model = BTreeSet<MutationName>;
+type Model = BTreeSet<MutationId>;
 
-fn name(origin: u32, incarnation: u64, sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(origin), incarnation, sequence }
+fn name(origin: u32, incarnation: u64, sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(origin), incarnation, sequence }
 }
 
 /// Few origins and sequences, so that they meet; some at the upper end of the numbers.
-fn names() -> impl Strategy<Value = Vec<MutationName>> {
+fn names() -> impl Strategy<Value = Vec<MutationId>> {
     let sequence = proptest::prop_oneof![4 => 1u64..24, 1 => u64::MAX - 6..=u64::MAX];
     let one =
         (1u32..3, 1u64..3, sequence).prop_map(|(origin, incarnation, sequence)| name(origin, incarnation, sequence));
     proptest::collection::vec(one, 0..60)
 }
 
-fn set_of<'a>(names: impl IntoIterator<Item = &'a MutationName>) -> ReceivedSet {
+fn set_of<'a>(names: impl IntoIterator<Item = &'a MutationId>) -> ReceivedSet {
     let mut set = ReceivedSet::default();
     for name in names {
         set.add(*name);
@@ -210,32 +212,35 @@ fn b061_a_stamp_too_far_ahead_is_neither_taken_nor_given() {
 #[test]
 fn no_stamp_is_given_beyond_the_ceiling_on_disk() {
     let mut clock = HybridClock::new(Stamp(0), Stamp(0));
-    assert_eq!(clock.next(1_000), Tick::Raise(Stamp(1_000 + CEILING_STEP_US)));
-    assert_eq!(clock.next(2_000), Tick::Raise(Stamp(2_000 + CEILING_STEP_US)), "asking gives nothing away");
-    clock.raised(Stamp(1_000 + CEILING_STEP_US));
+    assert_eq!(clock.next(1_000), Tick::Raise(Stamp(1_000 + CLOCK_BOUND_STEP_US)));
+    assert_eq!(clock.next(2_000), Tick::Raise(Stamp(2_000 + CLOCK_BOUND_STEP_US)), "asking gives nothing away");
+    clock.raised(Stamp(1_000 + CLOCK_BOUND_STEP_US));
     assert_eq!(stamp(&mut clock, 2_000), 2_000);
-    assert_eq!(clock.wants_ceiling(2_000), None);
-    let near = 1_001 + CEILING_STEP_US / 2;
-    assert_eq!(clock.wants_ceiling(near), Some(Stamp(near + CEILING_STEP_US)));
+    assert_eq!(clock.wants_clock_bound(2_000), None);
+    let near = 1_001 + CLOCK_BOUND_STEP_US / 2;
+    assert_eq!(clock.wants_clock_bound(near), Some(Stamp(near + CLOCK_BOUND_STEP_US)));
     clock.raised(Stamp(5));
-    assert_eq!(clock.ceiling(), Stamp(1_000 + CEILING_STEP_US), "a ceiling does not sink");
+    assert_eq!(clock.clock_bound(), Stamp(1_000 + CLOCK_BOUND_STEP_US), "a ceiling does not sink");
 }
 
 /// Writes were refused for as long as a disk took longer for a ceiling than the one before lay ahead.
 #[test]
 fn a_slow_disk_gets_its_ceilings_earlier() {
     let mut clock = HybridClock::new(Stamp(0), Stamp(0));
-    clock.raised(Stamp(CEILING_STEP_US));
-    clock.ceiling_took(20_000);
-    assert_eq!(clock.wants_ceiling(0), None, "it is fast");
-    clock.ceiling_took(1_000_000);
-    assert_eq!(clock.wants_ceiling(0), Some(Stamp(8_000_000)));
+    clock.raised(Stamp(CLOCK_BOUND_STEP_US));
+    clock.clock_bound_took(20_000);
+    assert_eq!(clock.wants_clock_bound(0), None, "it is fast");
+    clock.clock_bound_took(1_000_000);
+    assert_eq!(clock.wants_clock_bound(0), Some(Stamp(8_000_000)));
     clock.raised(Stamp(8_000_000));
-    assert_eq!((clock.wants_ceiling(4_000_000), clock.wants_ceiling(4_000_001)), (None, Some(Stamp(12_000_001))));
-    clock.ceiling_took(u64::MAX);
-    assert_eq!(clock.wants_ceiling(8_000_000), Some(Stamp(8_000_000 + CEILING_STEP_US_MAX)));
-    (0..100).for_each(|_| clock.ceiling_took(20_000));
-    assert_eq!(clock.wants_ceiling(8_000_000), Some(Stamp(8_000_000 + CEILING_STEP_US)), "fast again");
+    assert_eq!(
+        (clock.wants_clock_bound(4_000_000), clock.wants_clock_bound(4_000_001)),
+        (None, Some(Stamp(12_000_001)))
+    );
+    clock.clock_bound_took(u64::MAX);
+    assert_eq!(clock.wants_clock_bound(8_000_000), Some(Stamp(8_000_000 + CLOCK_BOUND_STEP_US_MAX)));
+    (0..100).for_each(|_| clock.clock_bound_took(20_000));
+    assert_eq!(clock.wants_clock_bound(8_000_000), Some(Stamp(8_000_000 + CLOCK_BOUND_STEP_US)), "fast again");
 }
 
 #[test]
@@ -256,9 +261,9 @@ proptest! {
                 clock = HybridClock::new(on_disk, Stamp(0));
             }
             let mut tick = clock.next(wall);
-            if let Tick::Raise(ceiling) = tick {
-                on_disk = ceiling;
-                clock.raised(ceiling);
+            if let Tick::Raise(clock_bound) = tick {
+                on_disk = clock_bound;
+                clock.raised(clock_bound);
                 tick = clock.next(wall);
             }
             match tick {
@@ -275,44 +280,44 @@ proptest! {
 
 #[test]
 fn names_count_per_slice_of_a_keyspace() {
-    let mut namer = Namer::new(NodeId(3), Stamp(77)).unwrap();
+    let mut id_allocator = MutationIdAllocator::new(NodeId(3), Stamp(77)).unwrap();
     let slices = [(KeyspaceId(1), Vnode(5)), (KeyspaceId(1), Vnode(6)), (KeyspaceId(2), Vnode(5))];
     for sequence in 1..4 {
         for (keyspace, vnode) in slices {
-            assert_eq!(namer.name(keyspace, vnode), name(3, 77, sequence));
-            assert_eq!(namer.last(keyspace, vnode), sequence);
+            assert_eq!(id_allocator.name(keyspace, vnode), name(3, 77, sequence));
+            assert_eq!(id_allocator.last(keyspace, vnode), sequence);
         }
     }
-    assert_eq!(namer.last(KeyspaceId(9), Vnode(0)), 0);
-    assert_eq!(namer.incarnation(), 77);
-    assert!(Namer::new(NodeId(3), Stamp(-1)).is_err());
+    assert_eq!(id_allocator.last(KeyspaceId(9), Vnode(0)), 0);
+    assert_eq!(id_allocator.incarnation(), 77);
+    assert!(MutationIdAllocator::new(NodeId(3), Stamp(-1)).is_err());
 }
 
 /// Watermarks, and the same as one number for each of the origins 1 to 12.
-fn floors() -> impl Strategy<Value = (Floors, [u64; 12])> {
+fn watermarks() -> impl Strategy<Value = (IncarnationWatermarks, [u64; 12])> {
     proptest::collection::vec((0..3, 1..=12_u32, 0..4_u32), 0..12).prop_map(|steps| {
-        let (mut floors, mut model) = (Floors::default(), [0; 12]);
+        let (mut watermarks, mut model) = (IncarnationWatermarks::default(), [0; 12]);
         for (kind, origin, number) in steps {
             let (at, below, last) = (origin as usize - 1, u64::from(number), (origin + number).min(12));
             if kind == 0 {
-                floors.retire((origin, last));
+                watermarks.retire((origin, last));
                 model[at..last as usize].fill(u64::MAX);
             } else if below >= model[at] || kind == 1 {
-                floors.raise(NodeId(origin), below);
+                watermarks.raise(NodeId(origin), below);
                 model[at] = model[at].max(below);
             } else {
-                floors.lower(NodeId(origin), below);
+                watermarks.lower(NodeId(origin), below);
                 model[at] = below;
             }
         }
-        (floors, model)
+        (watermarks, model)
     })
 }
 
 proptest! {
     #[test]
-    fn ranges_of_retired_nodes_behave_like_the_highest_watermarks((one, ones) in floors(), (other, others) in floors()) {
-        let listed = |floors: &Floors| std::array::from_fn::<u64, 12, _>(|at| floors.of(NodeId(at as u32 + 1)));
+    fn ranges_of_retired_nodes_behave_like_the_highest_watermarks((one, ones) in watermarks(), (other, others) in watermarks()) {
+        let listed = |watermarks: &IncarnationWatermarks| std::array::from_fn::<u64, 12, _>(|at| watermarks.of(NodeId(at as u32 + 1)));
         prop_assert_eq!(listed(&one), ones);
 
         let higher = (0..12).filter(|at| ones[*at] > others[*at]).map(|at| (NodeId(at as u32 + 1), ones[at]));
@@ -328,6 +333,6 @@ proptest! {
 
         let mut bytes = Vec::new();
         joined.encode(&mut bytes);
-        prop_assert_eq!(Floors::decode(&mut Reader::new("watermarks", bytes.into())).unwrap(), joined);
+        prop_assert_eq!(IncarnationWatermarks::decode(&mut Reader::new("watermarks", bytes.into())).unwrap(), joined);
     }
 }

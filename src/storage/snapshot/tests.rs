@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::{Class, MutationName, NodeId, Stamp, Vnode, VnodeBits};
+use trefoil_model::{Class, MutationId, NodeId, Stamp, Vnode, VnodeBits};
 use uuid::Uuid;
 
 use super::manifest::encode;
@@ -27,7 +27,7 @@ fn snapshot(id: u128, name: &str) -> Snapshot {
     };
     let table = TableId(Uuid::from_u128(7));
     let mut set = ReceivedSet::default();
-    set.add(MutationName { origin: NodeId(1), incarnation: 5, sequence: 6 });
+    set.add(MutationId { origin: NodeId(1), incarnation: 5, sequence: 6 });
     Snapshot {
         id: Uuid::from_u128(id),
         name: name.to_owned(),

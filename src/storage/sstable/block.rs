@@ -19,8 +19,8 @@ use bytes::Bytes;
 use prefetch_index::prefetch_index;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{
-    Trust, is_bare_header, lone_row, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key,
-    read_static_row, row_behind_key, walked_row,
+    Trust, decode_single_row, is_bare_header, put_deletion, put_row_bytes, read_deletion, read_entry,
+    read_header_behind_key, read_static_row, row_behind_key, walked_row,
 };
 use trefoil_model::codec::skim::{Outline, skim_entry};
 use trefoil_model::codec::varint::{Cursor, Reader, put_bytes, put_varint, varint_len};
@@ -251,9 +251,9 @@ impl Block {
         }
     }
 
-    /// Decodes an entry that is a row, for a point lookup. See [`lone_row`].
-    pub(super) fn lone_row(&self, entry: u32) -> Result<(ClusteringKey, EncodedRow)> {
-        lone_row(&self.bytes, self.key(entry), row_behind_key(self.entry(entry).1)?)
+    /// Decodes an entry that is a row, for a point lookup. See [`decode_single_row`].
+    pub(super) fn decode_single_row(&self, entry: u32) -> Result<(ClusteringKey, EncodedRow)> {
+        decode_single_row(&self.bytes, self.key(entry), row_behind_key(self.entry(entry).1)?)
     }
 
     /// Whether range deletions begin or end among these entries.

@@ -77,7 +77,7 @@ pub use self::read::plain::{Plain, PlainRows, Progress, Reached, RowsAhead};
 pub use self::read::point::Point;
 pub(crate) use self::read::probes::PartitionProbes;
 pub use self::read::scan::PartitionStream;
-pub use self::read::sequential::Through;
+pub use self::read::sequential::SequentialScan;
 pub use self::reader::Sstable;
 pub use self::stats::{Stats, put_columns, read_columns};
 pub(crate) use self::transfer::Export;

@@ -129,7 +129,7 @@ impl Sstable {
     fn verify_contents(self: &Arc<Self>) -> Result<()> {
         let mut order = Order::default();
         let mut stats = Stats::new(self.stats.table, self.stats.stamps, self.stats.columns.clone());
-        let mut stream = self.read_through()?;
+        let mut stream = self.scan_sequentially()?;
         while let Some(fragment) = stream.next()? {
             stats.fragment(&fragment)?;
             self.verify_order(&mut order, &fragment)?;

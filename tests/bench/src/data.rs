@@ -6,7 +6,7 @@ use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnId, KeyspaceId, Liveness, LivenessKind, Mutation, NodeId, Order, PartitionKey,
     Result, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
 };
-use trefoil_storage::received::namer::Namer;
+use trefoil_storage::received::id_allocator::MutationIdAllocator;
 use uuid::Uuid;
 
 /// Bytes of the one value of a row, and of the payload of an echo.
@@ -77,7 +77,7 @@ pub fn mutation_of(number: u64, version: u64, value: Bytes) -> Result<Mutation> 
 
 /// Gives records their names and stamps, as a node does: those of each vnode count up by themselves.
 pub struct Names {
-    namer: Namer,
+    id_allocator: MutationIdAllocator,
     stamp: i64,
 }
 
@@ -85,13 +85,13 @@ impl Names {
     /// Those of a run that begins behind the last stamp that a store has seen.
     pub fn behind(last: Stamp) -> Result<Names> {
         let start = Stamp(last.0.max(FIRST_STAMP) + 1);
-        Ok(Names { namer: Namer::new(NodeId(1), start)?, stamp: start.0 })
+        Ok(Names { id_allocator: MutationIdAllocator::new(NodeId(1), start)?, stamp: start.0 })
     }
 
     /// The record that is logged for a mutation.
     pub fn record(&mut self, mutation: &Mutation) -> CheckedRecord {
         self.stamp += 1;
-        let name = self.namer.name(KEYSPACE, VnodeBits::DEFAULT.vnode(mutation.key.token()));
+        let name = self.id_allocator.name(KEYSPACE, VnodeBits::DEFAULT.vnode(mutation.key.token()));
         CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, Stamp(self.stamp), mutation)
     }
 }

@@ -7,12 +7,13 @@ use std::time::Instant;
 
 use trefoil_backup::objects::mark::Retention;
 use trefoil_backup::objects::{
-    Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout,
+    Index, IndexEntry, Listed, ListedChunk, ListedPart, LogChunk, LogChunkHead, Manifest, Part, Scope, StoredFile,
+    layout,
 };
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{MutationName, NodeId, Stamp, Table, VnodeBits};
-use trefoil_s3::repository::{CONDEMNED_US, Prune, Repository, Wanted, When};
+use trefoil_model::{MutationId, NodeId, Stamp, Table, VnodeBits};
+use trefoil_s3::repository::{DELETION_DELAY_US, Prune, Repository, Wanted, When};
 use trefoil_s3::{Faulty, Memory};
 use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::received::ReceivedSets;
@@ -75,15 +76,15 @@ impl History {
 
     fn add_day(&self, day: u64) -> IndexEntry {
         self.objects.set_now_s(midnight(day).0 / SECOND_US);
-        let (mut parts, mut pieces) = (Vec::new(), Vec::new());
+        let (mut parts, mut chunks) = (Vec::new(), Vec::new());
         for node in (1..=ZONES.len() as u32).map(NodeId) {
             let part = self.part(node, day);
             let object = self.put(&part.key(), part.encode());
             parts.push(ListedPart { node, object, files: FILES_PER_PART, file_bytes: part.bytes() });
-            for number in part.first_piece..part.first_piece + CHUNKS_PER_DAY {
-                let object = self.put(&layout::piece(node, number), self.chunk(node, number).encode());
-                if number == part.first_piece {
-                    pieces.push(ListedPiece { node, number, object });
+            for number in part.first_chunk..part.first_chunk + CHUNKS_PER_DAY {
+                let object = self.put(&layout::chunk(node, number), self.chunk(node, number).encode());
+                if number == part.first_chunk {
+                    chunks.push(ListedChunk { node, number, object });
                 }
             }
         }
@@ -97,7 +98,7 @@ impl History {
             cut: midnight(day),
             state: self.state.encode().into(),
             parts,
-            pieces,
+            chunks,
             absent: Vec::new(),
         };
         self.put(&manifest.key(), manifest.encode());
@@ -106,7 +107,7 @@ impl History {
 
     /// Also stores its files. Neither a plan nor a prune reads them, so they are noise.
     fn part(&self, node: NodeId, day: u64) -> Part {
-        let (at, first_piece, known) = (midnight(day), day * CHUNKS_PER_DAY + 1, spec(&self.table));
+        let (at, first_chunk, known) = (midnight(day), day * CHUNKS_PER_DAY + 1, spec(&self.table));
         let file = |number: u64| {
             let number = (day * 100 + u64::from(node.0)) * FILES_PER_PART + number;
             let body = noise(number as i64, 64);
@@ -123,8 +124,8 @@ impl History {
             node,
             vnode_bits: self.state.ring().vnode_bits(),
             made_at: at,
-            position: position(first_piece),
-            first_piece,
+            position: position(first_chunk),
+            first_chunk,
             highest: at,
             tables: vec![TableInfo {
                 id: known.id,
@@ -140,26 +141,26 @@ impl History {
     }
 
     /// Chunk n ends with the n-th hour, and has one write from the middle of that hour.
-    fn chunk(&self, node: NodeId, number: u64) -> Piece {
-        let told = Stamp(START_US + number as i64 * HOUR_US);
-        let (at_us, to) = (told.0 - HOUR_US / 2, position(number + 1));
-        let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: number });
+    fn chunk(&self, node: NodeId, number: u64) -> LogChunk {
+        let reported = Stamp(START_US + number as i64 * HOUR_US);
+        let (at_us, to) = (reported.0 - HOUR_US / 2, position(number + 1));
+        let kind = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: number });
         let record =
             CheckedRecord::encode(kind, self.table.keyspace, Stamp(at_us), &insert(&self.table, 0, 0..1, at_us));
-        let head = PieceHead {
+        let head = LogChunkHead {
             cluster: self.state.cluster(),
             node,
             number,
             from: position(number),
             to,
-            told,
-            made_at: told,
+            reported,
+            made_at: reported,
             records: 0,
             stamps: None,
             names: ReceivedSets::new(),
             states: Vec::new(),
         };
-        Piece::new(head, &[Logged { end: to, record }], self.state.ring().vnode_bits())
+        LogChunk::new(head, &[Logged { end: to, record }], self.state.ring().vnode_bits())
     }
 
     /// Runs `job`, and records its time and its requests.
@@ -195,7 +196,7 @@ async fn prunes(days: u64) -> Readings {
     let (history, mut readings) = (History::of(days), Readings::default());
     let (kept, mut removed) = (days / 2, 0);
     for (run, cost) in [(0, "prune, marking"), (1, "prune, deleting")] {
-        let now = Stamp(midnight(days).0 + run * CONDEMNED_US);
+        let now = Stamp(midnight(days).0 + run * DELETION_DELAY_US);
         history.objects.set_now_s(now.0 / SECOND_US);
         let retention = Retention { count: Some(kept as u32), ..Retention::default() };
         let (prune, clock) = (Prune { id: Uuid::now_v7(), retention, grace_us: 0 }, move || now);

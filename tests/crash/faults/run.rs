@@ -385,12 +385,12 @@ impl Run {
         let names = received_names(self.store());
         let mut data = Data::new();
         for ((write, fate), number) in self.writes.iter_mut().zip(1..) {
-            let is_told = names.binary_search(&number).is_ok();
+            let is_reported = names.binary_search(&number).is_ok();
             match fate {
-                Fate::Acknowledged => assert!(is_told, "write {number} is not told any more"),
-                Fate::Visible if is_told => *fate = Fate::Acknowledged,
+                Fate::Acknowledged => assert!(is_reported, "write {number} is not told any more"),
+                Fate::Visible if is_reported => *fate = Fate::Acknowledged,
                 Fate::Visible => {}
-                Fate::Unknown | Fate::Void => assert!(!is_told, "write {number} is told and was refused"),
+                Fate::Unknown | Fate::Void => assert!(!is_reported, "write {number} is told and was refused"),
             }
             let is_seen = matches!(fate, Fate::Acknowledged | Fate::Visible);
             if is_seen && self.tables.contains(&write.place.0) {

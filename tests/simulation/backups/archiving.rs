@@ -9,7 +9,7 @@ use trefoil_backup::archive::{
 };
 use trefoil_backup::objects::gathering::Gathering;
 use trefoil_backup::objects::{
-    BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead,
+    BackedUp, Chain, Holding, Incomplete, Listed, ListedChunk, ListedPart, LogChunkHead, Manifest, PARTIAL_TAG, Part,
     SCHEDULED_TAG, Scope, layout,
 };
 use trefoil_meta::metadata::ClusterState;
@@ -114,13 +114,13 @@ impl Node {
             unreachable!()
         };
         let last = end.unwrap_or_else(|| match sim.backups.bucket.heads(identity.node, 1).next_back() {
-            Some(head) => End { number: head.number, to: head.to, told: head.told },
-            None => End { number: 0, to: store.log_first(), told: Stamp::default() },
+            Some(head) => End { number: head.number, to: head.to, reported: head.reported },
+            None => End { number: 0, to: store.log_first(), reported: Stamp::default() },
         });
         // A claim of the drained watermark syncs the log.
         let drained = if log.hangs_until_us > sim.now_us { Stamp::default() } else { drain.through };
         let mut chunk = NextChunk::read(store, states, last, drained)?;
-        if chunk.end.told == drained && drained > last.told.max(store.closed_through()) {
+        if chunk.end.reported == drained && drained > last.reported.max(store.closed_through()) {
             sim.backups.claimed.push(drained);
         }
         if takes_checkpoint {
@@ -128,15 +128,18 @@ impl Node {
         }
         chunk.is_after_gap.then(|| sim.count("gaps in archived logs"));
         let (next, archived_states) = (chunk.end, chunk.states.len());
-        let piece = chunk.into_piece(identity, made_at);
+        let log_chunk = chunk.into_chunk(identity, made_at);
         sim.note(|| {
-            format!("{} archives {next:?} from {:?}, stamps {:?}", identity.node, piece.head.from, piece.head.stamps)
+            format!(
+                "{} archives {next:?} from {:?}, stamps {:?}",
+                identity.node, log_chunk.head.from, log_chunk.head.stamps
+            )
         });
-        sim.backups.bucket.create(piece.head.key(), piece.encode());
+        sim.backups.bucket.create(log_chunk.head.key(), log_chunk.encode());
         // The answer may be lost.
         *end = (!sim.random.one_in(10)).then_some(next);
         if end.is_some() {
-            states.told(archived_states);
+            states.reported(archived_states);
             store.replication_log().set_archived(Some(next.to))?;
         }
         Ok(())
@@ -178,12 +181,12 @@ impl Node {
         }
         store.snapshotter().remove_snapshot(&backup_snapshot_name(backup))?;
         let heads = sim.backups.bucket.heads(identity.node, 1).rev().skip_while(|head| head.number > end.number);
-        let first_piece = heads
+        let first_chunk = heads
             .take_while(|head| !precedes(head, snapshot.position, Stamp(snapshot.made_at_us)))
             .last()
             .map_or(end.number + 1, |head| head.number);
-        let mut part = part_of(identity, backup, &snapshot, &state, first_piece, |_| None, self.stamp(sim));
-        sim.note(|| format!("{} makes a part at {:?}, from chunk {first_piece}", identity.node, part.position));
+        let mut part = part_of(identity, backup, &snapshot, &state, first_chunk, |_| None, self.stamp(sim));
+        sim.note(|| format!("{} makes a part at {:?}, from chunk {first_chunk}", identity.node, part.position));
         if let Some((share, sections)) = shared {
             share.complete(&mut part);
             part.sections = sections;
@@ -244,9 +247,9 @@ impl Sim {
         let earliest = earliest_cut(parts.iter())?;
         let (cut, since_us) = running.cut.filter(|(cut, _)| *cut >= earliest).unwrap_or((earliest, self.now_us));
         running.cut = Some((cut, since_us));
-        let heads: Vec<Vec<PieceHead>> =
-            parts.iter().map(|part| bucket.heads(part.node, part.first_piece).collect()).collect();
-        let logs: Vec<(&Part, &[PieceHead])> = parts.iter().zip(heads.iter().map(Vec::as_slice)).collect();
+        let heads: Vec<Vec<LogChunkHead>> =
+            parts.iter().map(|part| bucket.heads(part.node, part.first_chunk).collect()).collect();
+        let logs: Vec<(&Part, &[LogChunkHead])> = parts.iter().zip(heads.iter().map(Vec::as_slice)).collect();
         let lag_us = self.shape.settling.closed_behind_us as u64 + self.shape.report_us;
         let mut chains = BTreeMap::new();
         for (part, heads) in &logs {
@@ -276,10 +279,10 @@ impl Sim {
             let (object, files) = (Listed::of(&part.encode()), part.files.len() as u64);
             ListedPart { node: part.node, object, files, file_bytes: part.bytes() }
         };
-        let pieces = parts.iter().flat_map(|part| {
-            (part.first_piece..).take(chains[&part.node].pieces).map(|number| {
-                let object = Listed::of(&self.backups.bucket.objects[&layout::piece(part.node, number)]);
-                ListedPiece { node: part.node, number, object }
+        let chunks = parts.iter().flat_map(|part| {
+            (part.first_chunk..).take(chains[&part.node].chunks).map(|number| {
+                let object = Listed::of(&self.backups.bucket.objects[&layout::chunk(part.node, number)]);
+                ListedChunk { node: part.node, number, object }
             })
         });
         let manifest = Manifest {
@@ -292,7 +295,7 @@ impl Sim {
             cut,
             state: state.encode().into(),
             parts: parts.iter().map(listed).collect(),
-            pieces: pieces.collect(),
+            chunks: chunks.collect(),
             absent: Vec::new(),
         };
         self.complete_backup(manifest, &parts, &state);

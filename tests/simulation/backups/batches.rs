@@ -150,7 +150,7 @@ fn send_batches(cluster: &mut Cluster, reach: &mut Reach) {
 fn timestamps(sim: &Sim) -> BTreeSet<Stamp> {
     let (bucket, mut stamps) = (&sim.backups.bucket, BTreeSet::new());
     for head in (0..sim.shape.nodes()).flat_map(|at| bucket.heads(node_id(at), 1)) {
-        let read = bucket.piece(head.node, head.number).for_each(|logged| {
+        let read = bucket.chunk(head.node, head.number).for_each(|logged| {
             stamps.insert(logged.record.stamp());
             Ok(())
         });
@@ -193,7 +193,7 @@ fn restore(sim: &mut Sim, (backup, at): (usize, Stamp), salvages: bool, reach: &
     let mut restored = parts(&store, &ids);
     if salvages {
         for head in point.sources.keys().flat_map(|node| bucket.heads(*node, 1)) {
-            salvage_chunk(&bucket.piece(head.node, head.number), resolved.manifest.cut, &mut load).unwrap();
+            salvage_chunk(&bucket.chunk(head.node, head.number), resolved.manifest.cut, &mut load).unwrap();
         }
         load.flush().unwrap();
         let consistent = std::mem::replace(&mut restored, parts(&store, &ids));
@@ -218,8 +218,8 @@ fn complete_as_undo(store: &Store, bucket: &Bucket, point: PointInTime<'_>, load
 
 fn search(bucket: &Bucket, source: &Source, at: Stamp, reach: &mut Reach) -> BatchSearch {
     let mut search = BatchSearch::new(at);
-    for head in source.pieces.iter().rev() {
-        if search.needs(head) && search.add_chunk(&bucket.piece(head.node, head.number)).unwrap() {
+    for head in source.chunks.iter().rev() {
+        if search.needs(head) && search.add_chunk(&bucket.chunk(head.node, head.number)).unwrap() {
             reach.ended_by_checkpoint += 1;
             return search;
         }

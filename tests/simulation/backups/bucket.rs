@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_backup::objects::{Part, Piece, PieceHead, StoredFile, layout};
+use trefoil_backup::objects::{LogChunk, LogChunkHead, Part, StoredFile, layout};
 use trefoil_model::NodeId;
 use trefoil_storage::sstable::{BlockCache, Sstable};
 use trefoil_storage::vfs::Vfs;
@@ -29,15 +29,15 @@ impl Bucket {
         Some(Part::decode(&key, self.objects.get(&key)?).unwrap())
     }
 
-    pub fn piece(&self, node: NodeId, number: u64) -> Piece {
-        let key = layout::piece(node, number);
-        Piece::decode(&key, &self.objects[&key]).unwrap()
+    pub fn chunk(&self, node: NodeId, number: u64) -> LogChunk {
+        let key = layout::chunk(node, number);
+        LogChunk::decode(&key, &self.objects[&key]).unwrap()
     }
 
     /// The headers of a node's chunks from number `first` on.
-    pub fn heads(&self, node: NodeId, first: u64) -> impl DoubleEndedIterator<Item = PieceHead> {
-        let chunks = self.objects.range(layout::piece(node, first)..=layout::piece(node, u64::MAX));
-        chunks.map(|(key, bytes)| PieceHead::read(key, bytes).unwrap().unwrap())
+    pub fn heads(&self, node: NodeId, first: u64) -> impl DoubleEndedIterator<Item = LogChunkHead> {
+        let chunks = self.objects.range(layout::chunk(node, first)..=layout::chunk(node, u64::MAX));
+        chunks.map(|(key, bytes)| LogChunkHead::read(key, bytes).unwrap().unwrap())
     }
 
     pub fn sstable(&self, file: &StoredFile) -> trefoil_model::Result<Arc<Sstable>> {

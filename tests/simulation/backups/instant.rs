@@ -19,7 +19,7 @@ use trefoil_cluster::requests::changes::Increment;
 use trefoil_meta::metadata::{ClusterState, Entry};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationName, PageEnd, ReadCommand, Row, Shard,
+    Cell, CellKind, Deletion, Direction, Fragment, Identity, Mutation, MutationId, PageEnd, ReadCommand, Row, Shard,
     Stamp, TableId, Target, TokenRange,
 };
 use trefoil_storage::compaction::Unpaced;
@@ -192,7 +192,7 @@ impl World<'_> {
             let mut replay = Replay::new(self.point, self.loads);
             for head in chunks_to_replay(self.point, self.loads, checkpoint) {
                 if has_records_through(head, self.point.at) {
-                    replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(())).unwrap();
+                    replay.apply(&sim.backups.bucket.chunk(head.node, head.number), |_| Ok(())).unwrap();
                 }
             }
             replay.flush(store, drop).unwrap();
@@ -292,7 +292,7 @@ impl World<'_> {
         }
         for store in [store, &self.model] {
             let Some(mutation) = decide(store) else { continue };
-            let name = MutationName { origin: node_id(0), incarnation: 1, sequence: self.writes };
+            let name = MutationId { origin: node_id(0), incarnation: 1, sequence: self.writes };
             let (record, mut ends) =
                 (CheckedRecord::encode(RecordKind::Named(name), table.keyspace, stamp, &mutation), vec![]);
             store.append(std::slice::from_ref(&record), &mut ends).unwrap();

@@ -163,7 +163,7 @@ impl Backups {
         let at = reached.at();
         for log in &mut reached.logs {
             for number in log.straddling() {
-                log.add_names(&self.bucket.piece(log.part.node, number), at).unwrap();
+                log.add_names(&self.bucket.chunk(log.part.node, number), at).unwrap();
             }
         }
         reached.resolve()

@@ -9,7 +9,7 @@ use trefoil_backup::restore::{
     TableLoad, TaskProgress, TaskState, Wanted,
 };
 use trefoil_cluster::coordinator::read_repair;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Level, RestoreBegun, initial_state};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{
     Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits,
@@ -125,7 +125,7 @@ pub fn plan(sim: &mut Sim, point: PointInTime<'_>) -> Result<(ClusterState, Vec<
     let places = regions.iter().flat_map(|region| (0..3 * in_zone).map(move |at| (*region, region * 3 + at % 3)));
     let members = places.enumerate().map(|(at, place)| member(at, place)).collect();
     let vnode_bits = VnodeBits::new(1 + sim.random.below(3) as u8).unwrap();
-    let birth = Birth { cluster: Uuid::from_u128(2), name: "target".to_owned(), vnode_bits, members };
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(2), name: "target".to_owned(), vnode_bits, members };
     let new_id = || TableId(Uuid::from_u64_pair(1, sim.random.next()));
     let selection = Selection::of(point, &Wanted::All, "", new_id).map_err(|refusal| format!("{refusal:?}"))?;
     if !selection.left_out.is_empty() {
@@ -141,7 +141,7 @@ pub fn plan(sim: &mut Sim, point: PointInTime<'_>) -> Result<(ClusterState, Vec<
         types: Vec::new(),
         tables: selection.tables,
     };
-    let mut state = birth_at(&birth, Level::NEWEST).unwrap();
+    let mut state = initial_state(&bootstrap, Level::NEWEST).unwrap();
     if sim.backups.is_target_moving {
         state = paused_plan::start(sim, &state);
     }

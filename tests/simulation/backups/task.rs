@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_backup::restore::{
     Checkpoint, CheckpointFile, PointInTime, Replay, Step, TableLoad, TaskProgress, TaskState, both, chunks_to_replay,
     has_records_through, resume, vnodes_in,
@@ -23,7 +23,7 @@ pub struct Task<'a> {
     point: PointInTime<'a>,
     checkpoint: Checkpoint,
     steps: Vec<(&'a TableLoad, Step)>,
-    chunks: VecDeque<&'a PieceHead>,
+    chunks: VecDeque<&'a LogChunkHead>,
     replay: Replay<'a>,
 }
 
@@ -62,7 +62,7 @@ impl<'a> Task<'a> {
             let count = 1 + sim.random.below(CHUNKS_PER_STEP.min(self.chunks.len() as u64)) as usize;
             for head in self.chunks.drain(..count) {
                 if has_records_through(head, self.point.at) {
-                    self.replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(()))?;
+                    self.replay.apply(&sim.backups.bucket.chunk(head.node, head.number), |_| Ok(()))?;
                 }
                 self.replay.pass(head);
             }

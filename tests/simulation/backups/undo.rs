@@ -12,7 +12,7 @@ use trefoil_backup::restore::{
 };
 use trefoil_meta::metadata::{ClusterState, Entry, RestoreBegun, UndoBegun, UndoNotice};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Deletion, Identity, Mutation, MutationName, Stamp, TableId, Timestamp, Vnode};
+use trefoil_model::{Deletion, Identity, Mutation, MutationId, Stamp, TableId, Timestamp, Vnode};
 use trefoil_storage::store::{Staged, Store, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -137,7 +137,7 @@ impl Undo<'_> {
         for ((table, partition), sequence) in all.zip(1..) {
             let mut mutation = Mutation::new(table, sim.shape.schema.partition(partition).clone());
             mutation.deletion = Some(Deletion { timestamp: Timestamp(i64::MAX / 2), ldt_s: 1 });
-            let name = MutationName { origin: node_id(0), incarnation: 1, sequence };
+            let name = MutationId { origin: node_id(0), incarnation: 1, sequence };
             let (keyspace, stamp) = (self.state.schema().table(table).unwrap().keyspace, Stamp(self.point.at.0 + 1));
             let (record, mut ends) =
                 (CheckedRecord::encode(RecordKind::Named(name), keyspace, stamp, &mutation), vec![]);
@@ -159,7 +159,7 @@ impl Undo<'_> {
         let mut replay = Replay::new(self.point, self.loads);
         for head in chunks_to_replay(self.point, self.loads, &Checkpoint::default()) {
             if has_records_through(head, self.point.at) {
-                replay.apply(&sim.backups.bucket.piece(head.node, head.number), |_| Ok(()))?;
+                replay.apply(&sim.backups.bucket.chunk(head.node, head.number), |_| Ok(()))?;
             }
             if sim.random.one_in(20) {
                 replay.stage(&mut staged)?;

@@ -5,7 +5,7 @@ use trefoil_cluster::repair::outcome::{AuditTask, Unproven};
 use trefoil_meta::metadata::{ClusterState, Entry, Level, Plan, PlanStart, Target, TopologyChange};
 use trefoil_meta::ring::Phase;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Mutation, MutationName, NodeId, Stamp, Vnode};
+use trefoil_model::{Mutation, MutationId, NodeId, Stamp, Vnode};
 use trefoil_storage::vfs::memory::MemoryVfs;
 
 use super::cases::summary;
@@ -109,7 +109,7 @@ fn a_real_tie_is_no_conflict_and_ends_when_the_write_arrives() {
     let mut world = World::with_regions(1);
     let loser = Kind::Update.at(1, 1, world.wall());
     world.replicas.iter().for_each(|replica| replica.write(&loser));
-    let id = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
+    let id = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 });
     let winner = CheckedRecord::encode(id, KEYSPACE, world.wall(), &damaged(loser, 1));
     world.replicas[0].log(&winner);
 

@@ -12,12 +12,12 @@ use trefoil_cluster::repair::job::{
 };
 use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, Unproven};
 use trefoil_meta::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, RepairChange, RepairJob, RepairMode, RepairSpec,
-    RepairState, Verdict, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RepairChange, RepairJob, RepairMode,
+    RepairSpec, RepairState, Verdict, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
-    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, MutationName, NodeId, Stamp, TableId,
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Instant, MutationId, NodeId, Stamp, TableId,
     TableOptions, Timestamps, Type, Vnode, VnodeBits,
 };
 use trefoil_storage::received::exchange::Exchange;
@@ -96,7 +96,7 @@ pub struct World {
     /// The start of the last audit of either kind that left the replicas equal, as they record it.
     pub records: BTreeMap<(TableId, Vnode), Stamp>,
     /// The acknowledged writes, each with the number of the jobs that had been started before.
-    writes: Vec<(Slice, MutationName, u64)>,
+    writes: Vec<(Slice, MutationId, u64)>,
     started: u64,
 }
 
@@ -108,9 +108,13 @@ pub fn first_state(level: Level, vnodes: u32) -> ClusterState {
     };
     let zones = ["us", "eu"].into_iter().flat_map(|region| ["a", "b", "c"].map(|zone| (region, zone)));
     let vnode_bits = VnodeBits::new(vnodes.ilog2() as u8).unwrap();
-    let birth =
-        Birth { cluster: Uuid::from_u128(1), name: "test".into(), vnode_bits, members: zones.map(member).collect() };
-    birth_at(&birth, level).unwrap()
+    let bootstrap = BootstrapRecord {
+        cluster: Uuid::from_u128(1),
+        name: "test".into(),
+        vnode_bits,
+        members: zones.map(member).collect(),
+    };
+    initial_state(&bootstrap, level).unwrap()
 }
 
 /// The entry that creates the table with [`table_id`] of `index`.
@@ -275,7 +279,7 @@ impl World {
                     assert!(!self.damage.contains_key(&(table.id, vnode)), "{unit:?} differs");
                     continue;
                 }
-                assert!(before.names_tell(slice), "{slice:?} was rebuilt");
+                assert!(before.ids_imply_data(slice), "{slice:?} was rebuilt");
                 let replicas = World::replicas(before, &job.spec, slice);
                 for (_, name, _) in self.writes.iter().filter(|(of, _, jobs)| *of == slice && *jobs < job.id) {
                     let has =
@@ -291,7 +295,7 @@ impl World {
         let keyspace = self.state.schema().keyspace_named(self.random.pick(&TABLES).0).unwrap().clone();
         let slice = (keyspace.id, Vnode(self.random.below(u64::from(VNODES)) as u32));
         let origin = self.random.pick(&self.state.ring().replicas_of(&keyspace, slice.1).nodes).node;
-        let name = MutationName { origin, incarnation: 1, sequence: self.writes.len() as u64 + 1 };
+        let name = MutationId { origin, incarnation: 1, sequence: self.writes.len() as u64 + 1 };
         if self.nodes[&origin].is_up {
             self.node(origin).received.entry(slice).or_default().add(name);
             self.writes.push((slice, name, self.started));

@@ -96,7 +96,7 @@ pub async fn check_residency(operator: &Operator<'_>) {
     let prefix = format!("{}/", operator.catalog.notes.borrow().cluster_id);
     for bucket in cluster.buckets.in_use() {
         let objects = bucket.objects().await.list_all(&prefix).await.unwrap();
-        for (node, _) in objects.iter().filter_map(|object| layout::parse_piece(&object.key[prefix.len()..])) {
+        for (node, _) in objects.iter().filter_map(|object| layout::parse_chunk(&object.key[prefix.len()..])) {
             let node = cluster.node(node.0);
             let home = cluster.buckets.of(&node.place.region);
             assert_eq!(bucket.endpoint(), home.endpoint(), "{node} has archived to the bucket of another region");

@@ -176,8 +176,8 @@ impl Show {
             "parts": manifest.parts.iter().map(|part| json!({
                 "node": part.node.0, "files": part.files, "bytes": part.file_bytes,
             })).collect::<Vec<_>>(),
-            "pieces": manifest.pieces.len(),
-            "piece_bytes": manifest.pieces.iter().map(|piece| piece.object.bytes).sum::<u64>(),
+            "pieces": manifest.chunks.len(),
+            "piece_bytes": manifest.chunks.iter().map(|chunk| chunk.object.bytes).sum::<u64>(),
             "absent": manifest.absent.iter().map(|absent| json!({
                 "node": absent.node.0, "why": absent.reason,
             })).collect::<Vec<_>>(),

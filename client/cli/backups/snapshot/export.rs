@@ -80,7 +80,7 @@ impl Export {
             for file in snapshot.files.iter().filter(|file| file.table == info.id) {
                 let path = directory.join(file_name(file.id));
                 let stream: FragmentStream =
-                    offline::open(&path)?.read_through().map_err(|error| error.in_file(&path, 0))?;
+                    offline::open(&path)?.scan_sequentially().map_err(|error| error.in_file(&path, 0))?;
                 sources.push(stream);
             }
         }

@@ -48,7 +48,11 @@ pub fn show_vnodes(nodes: &[NodeStatus], keyspace: &str) -> Result<()> {
 fn vnode_cells(nodes: &[NodeStatus], keyspace: &str) -> Vec<Vec<String>> {
     let of_node = |status: &NodeStatus| {
         let id = status.node.as_ref().map_or(0, |node| node.id);
-        let told = status.report.iter().flat_map(|report| &report.replication).filter(|told| told.keyspace == keyspace);
+        let reported = status
+            .report
+            .iter()
+            .flat_map(|report| &report.replication)
+            .filter(|reported| reported.keyspace == keyspace);
         let cells = |vnode: &VnodeReplication| {
             vec![
                 id.to_string(),
@@ -60,7 +64,7 @@ fn vnode_cells(nodes: &[NodeStatus], keyspace: &str) -> Vec<Vec<String>> {
                 if vnode.not_read { "no" } else { "yes" }.to_owned(),
             ]
         };
-        told.flat_map(|told| &told.worst).map(cells).collect::<Vec<_>>()
+        reported.flat_map(|reported| &reported.worst).map(cells).collect::<Vec<_>>()
     };
     nodes.iter().flat_map(of_node).collect()
 }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use trefoil_backup::objects::{Piece, layout};
+use trefoil_backup::objects::{LogChunk, layout};
 use trefoil_cluster::hints;
 use trefoil_cluster::hints::HintsReport;
 use trefoil_meta::metadata::ClusterState;
@@ -139,14 +139,14 @@ fn check_state(path: &Path, number: u64, identity: Identity) -> Result<()> {
         error => error,
     };
 
-    let head = Piece::decode(&layout::piece(identity.node, number), &read(path)?).map_err(of_file)?.head;
+    let head = LogChunk::decode(&layout::chunk(identity.node, number), &read(path)?).map_err(of_file)?.head;
     if head.cluster != identity.cluster || head.states.len() != 1 {
         return Err(of_file(
             Corrupt::new("unarchived cluster state", "expected exactly one state of this cluster").into(),
         ));
     }
 
-    head.states.into_iter().try_for_each(|told| ClusterState::decode(told.state).map(drop)).map_err(of_file)
+    head.states.into_iter().try_for_each(|reported| ClusterState::decode(reported.state).map(drop)).map_err(of_file)
 }
 
 fn read(path: &Path) -> Result<Bytes> {

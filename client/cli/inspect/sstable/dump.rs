@@ -58,7 +58,7 @@ fn print(path: &Path, sstable: &Arc<Sstable>, table: Option<&Table>, out: &mut i
     let shape = Shape { types: sstable.stats().columns.iter().cloned().collect_map(), table };
     line(out, &head(path, sstable, &shape))?;
 
-    let mut stream = sstable.read_through().map_err(placed)?;
+    let mut stream = sstable.scan_sequentially().map_err(placed)?;
     while let Some(fragment) = stream.next().map_err(placed)? {
         line(out, &shown(fragment, &shape).map_err(placed)?)?;
     }

@@ -86,7 +86,10 @@ impl Handshake<'_> {
             (Request::Options, _) => Ok(Response::Supported),
             (Request::Startup(startup), None) => {
                 let framing = Framing::negotiate(envelope.version, startup.compression)?;
-                self.remote.meter.client.greet(envelope.version as u32, || driver_of(envelope).unwrap_or_default());
+                self.remote
+                    .meter
+                    .client
+                    .record_handshake(envelope.version as u32, || driver_of(envelope).unwrap_or_default());
                 let needs_login = self.auth.needs_login(&self.remote);
                 if !needs_login {
                     self.identify(None).await?;

@@ -19,7 +19,7 @@ fn listen_and_advertised_addresses_derive_from_each_other_and_read_back() {
     ] {
         let mut config = parse(&format!("{LEAST}allow_insecure = true\n{lines}\n")).unwrap();
         let settings = NodeSettings::new(&config);
-        assert_eq!((settings.peer_address.as_str(), settings.birth.peer_address.as_str()), (listen, advertised));
+        assert_eq!((settings.peer_address.as_str(), settings.bootstrap.peer_address.as_str()), (listen, advertised));
         assert_eq!(config.is_loopback_only(), is_loopback, "{lines}");
         config.network.seeds = vec!["localhost:1".to_owned(), "[::1]:2".to_owned()];
         assert_eq!(parse(&config.to_toml()).unwrap(), config, "{lines}");
@@ -30,14 +30,16 @@ fn listen_and_advertised_addresses_derive_from_each_other_and_read_back() {
 fn a_program_can_change_the_addresses_through_the_node_and_its_members() {
     let text = LEAST.replace("127.0.0.1:9441", "db.invalid:9441") + "allow_insecure = true\n";
     let mut config = parse(&text).unwrap();
-    assert_eq!(NodeSettings::new(&config).birth.initial_members[0].address, "db.invalid:9441");
+    assert_eq!(NodeSettings::new(&config).bootstrap.initial_members[0].address, "db.invalid:9441");
     assert_eq!(parse(&config.to_toml()).unwrap(), config);
     assert!(!config.is_loopback_only());
 
     config.node.peer_address = ([127, 0, 0, 9], 7).into();
     config.cluster.initial_members[0].address = config.node.peer_address;
     let settings = NodeSettings::new(&config);
-    for address in [&settings.peer_address, &settings.birth.peer_address, &settings.birth.initial_members[0].address] {
+    for address in
+        [&settings.peer_address, &settings.bootstrap.peer_address, &settings.bootstrap.initial_members[0].address]
+    {
         assert_eq!(address, "127.0.0.9:7");
     }
     assert!(config.is_loopback_only());

@@ -150,7 +150,7 @@ async fn writes_wait_for_the_ceiling_of_the_clock_until_their_deadline() {
     }
     let mut adding = [site.begin(add(), LONG), site.begin(add(), LONG)];
     assert!(waiting.try_recv().is_err() && adding[0].try_recv().is_err(), "they wait");
-    site.lane.shared().naming.ceiling_raised(Stamp(i64::MAX / 2), 1);
+    site.lane.shared().naming.clock_bound_raised(Stamp(i64::MAX / 2), 1);
     for waiting in [waiting].into_iter().chain(adding) {
         let answer = waiting.await.unwrap();
         assert!(matches!(answer, Answer::Write(_)), "{answer:?}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic::Code;
 use trefoil_cluster::hints::{Hint, Place};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{MutationName, NodeId};
+use trefoil_model::{MutationId, NodeId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::Consistency;
 use trefoil_proto::v1::peer_operation::Op;
@@ -16,8 +16,8 @@ use trefoil_proto::v1::pipe_answer::Result as Answer;
 
 use super::LONG;
 use super::site::{Running, Site, error_of, eventually, write};
-use crate::coordinate::LanePostman;
-use crate::hints::Postman;
+use crate::coordinate::LaneHintSender;
+use crate::hints::HintSender;
 
 fn acknowledged() -> PeerResult {
     PeerResult::Acknowledged(v1::Acknowledged {})
@@ -112,13 +112,13 @@ async fn a_hint_that_comes_too_late_is_left_to_others_or_named_anew() {
     let Answer::Write(_) = site.ask(write("all", 1, Consistency::All), LONG).await else { panic!("it failed") };
     let known = records_of(&site.peers[0]).remove(0);
     let Some((slice, name)) = known.name(site.lane.shared().identity.vnode_bits) else { panic!("it has no name") };
-    let unheard = known.named_anew(MutationName { sequence: name.sequence + 7, ..name }, known.stamp());
+    let unheard = known.named_anew(MutationId { sequence: name.sequence + 7, ..name }, known.stamp());
     site.peers[0].does(|_| Some(too_late()));
     let held = || site.lane.shared().replica.store().received_of(slice).count();
     for (record, names) in [(known, 1), (unheard, 2)] {
         let asked = site.peers[0].peer.asked.lock().len();
         let hint = Hint { written_at_us: 0, keyspace: slice.0, vnode: slice.1, record: record.bytes().clone() };
-        let sent = LanePostman::new(vec![site.lane.clone()]).send(NodeId(2), Place::default(), &hint);
+        let sent = LaneHintSender::new(vec![site.lane.clone()]).send(NodeId(2), Place::default(), &hint);
         assert_eq!(sent, Ok(()));
         eventually(|| site.peers[0].peer.asked.lock().len() == asked + 1 && held() == names).await;
     }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
@@ -22,7 +22,7 @@ use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 use trefoil_proto::{convert, v1};
-use trefoil_storage::received::namer::{HybridClock, Namer};
+use trefoil_storage::received::id_allocator::{HybridClock, MutationIdAllocator};
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -66,7 +66,7 @@ impl PeerEvents for FakePeer {
         }
     }
 
-    fn told(&self, _peer: NodeId, _epoch: Epoch) {}
+    fn observe_epoch(&self, _peer: NodeId, _epoch: Epoch) {}
 
     fn reported(&self, _peer: NodeId, _report: Bytes) {}
 
@@ -128,7 +128,7 @@ impl Site {
     }
 
     /// One that gives no stamps above this ceiling.
-    pub async fn below(ceiling: Stamp) -> Site {
+    pub async fn below(clock_bound: Stamp) -> Site {
         let cluster = Uuid::from_u128(7);
         let (mut addresses, mut peers) = (vec!["127.0.0.1:1".to_owned()], Vec::new());
         for node in [NodeId(2), NodeId(3)] {
@@ -138,7 +138,7 @@ impl Site {
         }
         let state = state(cluster, &addresses, ["eu"; 3], &[("all", "eu", 3), ("two", "eu", 2)]);
         let (completions, mut done) = mpsc::unbounded_channel();
-        let lane = Lane::new(0, Arc::new(shared(state, completions, ceiling)));
+        let lane = Lane::new(0, Arc::new(shared(state, completions, clock_bound)));
         let mut tasks = Vec::new();
         for (running, address) in peers.iter().zip(&addresses[1..]) {
             let link = Arc::new(Link::new(running.peer.node, address.clone()));
@@ -290,7 +290,7 @@ fn store(state: &ClusterState) -> Store {
     store
 }
 
-fn shared(state: ClusterState, completions: crate::replica::Completions, ceiling: Stamp) -> Shared {
+fn shared(state: ClusterState, completions: crate::replica::Completions, clock_bound: Stamp) -> Shared {
     let store = Arc::new(store(&state));
     let heard = HeardClocks::open(Arc::new(MemoryVfs::new()), std::path::Path::new("/node")).unwrap();
     let replication =
@@ -299,7 +299,7 @@ fn shared(state: ClusterState, completions: crate::replica::Completions, ceiling
     let compaction = crate::config::CompactionConfig::default().of_threads();
     let scrub = crate::config::ScrubConfig::default().of_thread();
     let mut clock = HybridClock::new(Stamp(0), Stamp(0));
-    clock.raised(ceiling);
+    clock.raised(clock_bound);
     Shared {
         hints: Arc::new(crate::hints::Hints::new(crate::config::HintsConfig::default().bounds())),
         archive: None,
@@ -312,7 +312,7 @@ fn shared(state: ClusterState, completions: crate::replica::Completions, ceiling
                 .unwrap(),
         ),
         replication,
-        naming: Naming::new(clock, Namer::new(OWN, Stamp(clock::wall_us())).unwrap()),
+        naming: Naming::new(clock, MutationIdAllocator::new(OWN, Stamp(clock::wall_us())).unwrap()),
         admission: Arc::new(Admission::new(10_000, 64 << 20)),
         limits: Limits {
             timeout_default: Duration::from_secs(10),
@@ -346,8 +346,8 @@ fn state(cluster: Uuid, addresses: &[String], regions: [&str; 3], keyspaces: &[(
         client_address: format!("client-{address}"),
     };
     let members = addresses.iter().zip(regions).zip(["a", "b", "c"]).map(member).collect();
-    let seed = Birth { cluster, name: "demo".into(), vnode_bits: VnodeBits::new(4).unwrap(), members };
-    let mut state = birth_at(&seed, Level::NEWEST).unwrap();
+    let seed = BootstrapRecord { cluster, name: "demo".into(), vnode_bits: VnodeBits::new(4).unwrap(), members };
+    let mut state = initial_state(&seed, Level::NEWEST).unwrap();
     for (keyspace, region, copies) in keyspaces {
         let replication = BTreeMap::from([((*region).to_owned(), *copies)]);
         let entry = CreateKeyspace { name: (*keyspace).into(), replication, if_not_exists: false };

@@ -168,7 +168,7 @@ fn add(all: &mut v1::TableDrill, node: u32, one: v1::TableDrill) {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil_meta::metadata::{Birth, Entry, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, TableOptions, Type, VnodeBits};
     use trefoil_proto::convert::schema::table_id;
@@ -185,14 +185,15 @@ mod tests {
             client_address: format!("{name}:2"),
         };
         let members = [("eu", "a"), ("eu", "b"), ("us", "c")].map(member).into();
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
         let replication = [("eu".to_owned(), 2)].into();
         let keyspace = CreateKeyspace { name: "ks".into(), replication, if_not_exists: false };
         let columns = vec![ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey }];
         let options = TableOptions::default();
         let table = CreateTable { keyspace: "ks".into(), name: "t".into(), columns, options, if_not_exists: false };
         let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
-        let first = birth_at(&birth, Level::NEWEST).unwrap();
+        let first = initial_state(&bootstrap, Level::NEWEST).unwrap();
         entries.iter().fold(first, |state, entry| apply(&state, state.epoch(), entry).0)
     }
 

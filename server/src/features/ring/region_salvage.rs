@@ -107,7 +107,7 @@ fn run(order: &Order, session: &Session, runtime: Handle) -> Result<(), v1::Erro
     // The headers of all logs come first, because any of them may record a change of the columns.
     let mut logs = Vec::new();
     for node in lost_nodes(&state, region) {
-        let Some(last) = job.wait(order.repository.last_piece(node, 0))?.map_err(failed)? else { continue };
+        let Some(last) = job.wait(order.repository.last_chunk(node, 0))?.map_err(failed)? else { continue };
         logs.push((node, job.chunks_of(node, last)?));
     }
     if logs.is_empty() {
@@ -199,7 +199,7 @@ impl Job<'_> {
                 Err(error) if error.is_not_found() => {
                     self.skip(error)?;
                     // A prune may have removed all earlier ones.
-                    let stored = self.wait(repository.pieces(node, 1))?.map_err(failed)?;
+                    let stored = self.wait(repository.chunks(node, 1))?.map_err(failed)?;
                     next = stored.into_iter().rfind(|number| *number < next).unwrap_or(0);
                     continue;
                 }
@@ -213,7 +213,7 @@ impl Job<'_> {
     }
 
     fn replay(&mut self, node: NodeId, number: u64) -> Result<(), v1::Error> {
-        let chunk = match self.wait(self.order.repository.piece(node, number))? {
+        let chunk = match self.wait(self.order.repository.chunk(node, number))? {
             Ok(chunk) => chunk,
             Err(error) => return self.skip(error),
         };

@@ -18,8 +18,11 @@ async fn level_one() -> Nodes {
         client_address: config.client_address.clone(),
     };
     let (members, vnode_bits) = (nodes.sites.iter().map(member).collect(), nodes.sites[0].config.vnode_bits);
-    let state =
-        birth_at(&Birth { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members }, Level::ONE).unwrap();
+    let state = initial_state(
+        &BootstrapRecord { cluster: Uuid::from_u128(1), name: "demo".into(), vnode_bits, members },
+        Level::ONE,
+    )
+    .unwrap();
     for (site, id) in nodes.sites.iter().zip(1..) {
         Files::open(Arc::new(site.vfs.clone()), Path::new("data")).unwrap().begin(NodeId(id), &state).unwrap();
     }

@@ -1,6 +1,6 @@
 //! The voters with which a cluster is founded.
 
-use trefoil_meta::metadata::{birth_with_witness, founding_voters};
+use trefoil_meta::metadata::{bootstrap_with_witness, founding_voters};
 
 use super::*;
 
@@ -25,8 +25,10 @@ fn with_a_witness_a_majority_survives_the_loss_of_any_region() {
             client_address: format!("n{at}:2"),
         };
         let members = regions.iter().enumerate().map(member).collect();
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
-        let voters = founding_voters(birth_with_witness(&birth, NodeId(place as u32 + 1)).expect("valid").ring());
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::DEFAULT, members };
+        let voters =
+            founding_voters(bootstrap_with_witness(&bootstrap, NodeId(place as u32 + 1)).expect("valid").ring());
         assert!(voters.contains(&NodeId(1)), "the founder votes: {regions:?}");
         assert_eq!(voters.len(), if us.min(eu) == 1 { 3 } else { 5 }, "{regions:?}");
         for lost in ["us", "eu", "third"] {

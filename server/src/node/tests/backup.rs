@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 
 use tokio::time::timeout;
-use trefoil_backup::objects::{Index, Manifest, Part, Phase, Piece, layout};
+use trefoil_backup::objects::{Index, LogChunk, Manifest, Part, Phase, layout};
 use trefoil_model::Stamp;
 use trefoil_s3::{Call, Fault, Faulty, Memory, ObjectStore};
 
@@ -135,9 +135,9 @@ impl Tried {
                 assert_eq!(self.get(&file.key()).await.len() as u64, file.meta.bytes);
             }
         }
-        for listed in &manifest.pieces {
-            let key = layout::piece(listed.node, listed.number);
-            Piece::decode(&key, &self.get(&key).await).unwrap();
+        for listed in &manifest.chunks {
+            let key = layout::chunk(listed.node, listed.number);
+            LogChunk::decode(&key, &self.get(&key).await).unwrap();
         }
         let index = Index::decode(&self.get(layout::INDEX).await).unwrap();
         assert!(index.entries.iter().any(|entry| entry.backup == backup));
@@ -169,8 +169,8 @@ impl Tried {
         let listed = self.bucket.list(&format!("{}/{}", self.cluster, layout::log_of(node)), None).await.unwrap();
         let mut end = None;
         for number in 1..=listed.objects.len() as u64 {
-            let key = layout::piece(node, number);
-            let head = Piece::decode(&key, &self.get(&key).await).unwrap().head;
+            let key = layout::chunk(node, number);
+            let head = LogChunk::decode(&key, &self.get(&key).await).unwrap().head;
             assert!(end.is_none_or(|end| end == head.from), "piece {number} of node {}", node.0);
             end = Some(head.to);
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
-use trefoil_meta::metadata::{Birth, Level, Member, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Level, Member, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, VnodeBits};
 use trefoil_proto::v1::{PeerOperation, peer_operation};
@@ -158,12 +158,16 @@ async fn an_open_link_packs_by_its_setting_whichever_thread_writes() {
         client_address: format!("{zone}:2"),
     };
     let members = vec![member("a"), member("b"), member("c")];
-    let birth =
-        Birth { cluster: uuid::Uuid::new_v4(), name: "c".to_owned(), vnode_bits: VnodeBits::new(4).unwrap(), members };
+    let bootstrap = BootstrapRecord {
+        cluster: uuid::Uuid::new_v4(),
+        name: "c".to_owned(),
+        vnode_bits: VnodeBits::new(4).unwrap(),
+        members,
+    };
     let mut pair = Pair::holding(1 << 10).await;
     pair.outbox.allow_packed_frames();
 
-    let state = birth_at(&birth, Level::NEWEST).unwrap();
+    let state = initial_state(&bootstrap, Level::NEWEST).unwrap();
     for (setting, is_packed) in
         [(LinkCompression::Always, true), (LinkCompression::Off, false), (LinkCompression::Always, true)]
     {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use crate::naive::{CLUSTERING, TABLE, delete_rows, deletion, partition_key, rows, static_value, value};
 use bytes::Bytes;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, Complex, CreateKeyspace, CreateTable,
-    Durability, Identity, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row, Stamp, TableId, TableOptions,
+    Durability, Identity, KeyspaceId, LiveColumns, Mutation, MutationId, NodeId, Row, Stamp, TableId, TableOptions,
     Timestamp, Timestamps, TruncateTable, Type, VnodeBits,
 };
 use trefoil_storage::compaction::Unpaced;
@@ -59,7 +59,7 @@ pub(super) fn cluster(zones: &[(&str, &str)]) -> ClusterState {
     };
     let members = zones.iter().map(member).collect();
     let vnode_bits = VnodeBits::new(2).unwrap();
-    let birth = Birth { cluster: Uuid::from_u128(1), name: "c".to_owned(), vnode_bits, members };
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(1), name: "c".to_owned(), vnode_bits, members };
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication: BTreeMap::new(), if_not_exists: false };
     let table = CreateTable {
         keyspace: "ks".to_owned(),
@@ -69,7 +69,7 @@ pub(super) fn cluster(zones: &[(&str, &str)]) -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
-    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
+    entries.iter().fold(initial_state(&bootstrap, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 
 fn spec(id: TableId, keyspace: KeyspaceId, live: Option<LiveColumns>) -> TableSpec {
@@ -137,7 +137,7 @@ impl History {
     /// Gives a mutation its ID, without delivering it.
     pub(super) fn name(&mut self, mutation: &Mutation) -> CheckedRecord {
         self.now_us += 1;
-        let name = MutationName { origin: NODE, incarnation: 1, sequence: self.records.len() as u64 + 1 };
+        let name = MutationId { origin: NODE, incarnation: 1, sequence: self.records.len() as u64 + 1 };
         let record = CheckedRecord::encode(RecordKind::Named(name), self.keyspace, self.now(), mutation);
         self.records.push(record.clone());
         record

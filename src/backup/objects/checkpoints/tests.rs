@@ -30,7 +30,7 @@ fn full(minute: u64) -> Manifest {
         cut: at(minute),
         state: Bytes::new(),
         parts: Vec::new(),
-        pieces: Vec::new(),
+        chunks: Vec::new(),
         absent: Vec::new(),
     }
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, TopologyChange, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, TopologyChange, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{KeyspaceId, NodeId, TableId, VnodeBits};
 use trefoil_storage::commitlog::Position;
@@ -12,7 +12,7 @@ use trefoil_storage::sstable::SstableMeta;
 
 use super::*;
 use crate::objects::empty::EMPTY_BACKUP;
-use crate::objects::{Hold, LASTS_MAX_US, Listed, ListedPart, ListedPiece, Phase, Scope, StoredFile};
+use crate::objects::{Hold, LASTS_MAX_US, Listed, ListedChunk, ListedPart, Phase, Scope, StoredFile};
 
 const CLUSTER: Uuid = Uuid::from_u128(1);
 const GRACE_US: i64 = 2 * DAY_US;
@@ -26,7 +26,7 @@ fn file(number: u8) -> StoredFile {
     StoredFile { meta, suffix: None }
 }
 
-fn part(backup: u128, node: u32, first_piece: u64, files: &[u8]) -> Part {
+fn part(backup: u128, node: u32, first_chunk: u64, files: &[u8]) -> Part {
     Part {
         cluster: CLUSTER,
         backup: Uuid::from_u128(backup),
@@ -34,7 +34,7 @@ fn part(backup: u128, node: u32, first_piece: u64, files: &[u8]) -> Part {
         vnode_bits: VnodeBits::new(3).unwrap(),
         made_at: Stamp(1),
         position: Position::default(),
-        first_piece,
+        first_chunk,
         highest: Stamp(2),
         tables: Vec::new(),
         files: files.iter().map(|number| file(*number)).collect(),
@@ -45,7 +45,7 @@ fn part(backup: u128, node: u32, first_piece: u64, files: &[u8]) -> Part {
 }
 
 /// A backup that was complete on that day, of these parts and pieces.
-fn manifest(day: i64, tag: &str, parts: &[&Part], pieces: &[(u32, u64)]) -> Manifest {
+fn manifest(day: i64, tag: &str, parts: &[&Part], chunks: &[(u32, u64)]) -> Manifest {
     let object = Listed { bytes: 10, hash: [0; 32] };
     Manifest {
         cluster: CLUSTER,
@@ -57,9 +57,9 @@ fn manifest(day: i64, tag: &str, parts: &[&Part], pieces: &[(u32, u64)]) -> Mani
         cut: Stamp(day * DAY_US),
         state: Bytes::new(),
         parts: parts.iter().map(|part| ListedPart { node: part.node, object, files: 1, file_bytes: 1 }).collect(),
-        pieces: pieces
+        chunks: chunks
             .iter()
-            .map(|(node, number)| ListedPiece { node: NodeId(*node), number: *number, object })
+            .map(|(node, number)| ListedChunk { node: NodeId(*node), number: *number, object })
             .collect(),
         absent: Vec::new(),
     }
@@ -94,9 +94,9 @@ fn two() -> Facts {
     let (first, second) = (part(10, 1, 5, &[1, 2]), part(90, 1, 8, &[2]));
     let manifests = vec![manifest(10, "", &[&first], &[(1, 5), (1, 6)]), manifest(90, "", &[&second], &[(1, 8)])];
     let files = (1..=3).map(|number| file(number).key());
-    let pieces = (4..=10).map(|number| layout::piece(NodeId(1), number));
+    let chunks = (4..=10).map(|number| layout::chunk(NodeId(1), number));
     let rest = manifests.iter().map(Manifest::key).chain([first.key(), second.key(), layout::INDEX.to_owned()]);
-    let objects = old(files.chain(pieces).chain(rest));
+    let objects = old(files.chain(chunks).chain(rest));
     Facts { objects, manifests, parts: vec![first, second], ..Facts::default() }
 }
 
@@ -106,14 +106,14 @@ fn days(days: u32) -> Retention {
 
 #[test]
 fn without_rules_only_what_no_backup_needs_goes() {
-    assert_eq!(unneeded(&two(), &Retention::default()), [file(3).key(), layout::piece(NodeId(1), 4)]);
+    assert_eq!(unneeded(&two(), &Retention::default()), [file(3).key(), layout::chunk(NodeId(1), 4)]);
 }
 
 #[test]
 fn an_old_backup_goes_with_what_it_alone_needs() {
     let facts = two();
-    let pieces = (4..=7).map(|number| layout::piece(NodeId(1), number));
-    let mut expected: Vec<String> = [file(1).key(), file(3).key()].into_iter().chain(pieces).collect();
+    let chunks = (4..=7).map(|number| layout::chunk(NodeId(1), number));
+    let mut expected: Vec<String> = [file(1).key(), file(3).key()].into_iter().chain(chunks).collect();
     expected.extend([facts.manifests[0].key(), facts.parts[0].key()]);
     assert_eq!(unneeded(&facts, &days(30)), expected);
     let count = Retention { count: Some(1), ..Retention::default() };
@@ -151,7 +151,7 @@ fn an_old_backup_of_a_table_stays_without_the_logs_after_it() {
     facts.manifests[0].scope = Scope::Table(TableId(Uuid::from_u128(5)));
     let newest = |count| Retention { count: Some(count), ..Retention::default() };
 
-    let as_by_a_tag = [vec![file(3).key()], [4, 7].map(|number| layout::piece(NodeId(1), number)).into()].concat();
+    let as_by_a_tag = [vec![file(3).key()], [4, 7].map(|number| layout::chunk(NodeId(1), number)).into()].concat();
     assert_eq!(unneeded(&facts, &newest(1)), as_by_a_tag);
 
     // Until the count of full backups is reached, their logs would be kept too.
@@ -162,7 +162,7 @@ fn an_old_backup_of_a_table_stays_without_the_logs_after_it() {
 fn a_tag_keeps_a_backup_as_of_its_cut_and_not_the_logs_behind() {
     let mut facts = two();
     facts.manifests[0].tag = "yearly".to_owned();
-    let gone = [4, 7].map(|number| layout::piece(NodeId(1), number));
+    let gone = [4, 7].map(|number| layout::chunk(NodeId(1), number));
     assert_eq!(unneeded(&facts, &days(30)), [&[file(3).key()], &gone[..]].concat());
 }
 
@@ -201,12 +201,12 @@ fn b079_no_node_is_taken_for_another() {
     let parts: Vec<Part> = [0x10, 0x101, 0x102].map(|node| part(90, node, u64::from(node), &[])).into();
     let all: Vec<&Part> = parts.iter().collect();
     let manifests = vec![manifest(90, "", &all, &[])];
-    let piece = |node: u32, number| layout::piece(NodeId(node), number);
+    let chunk = |node: u32, number| layout::chunk(NodeId(node), number);
     let objects =
-        old([piece(0x10, 0xf), piece(0x10, 0x10), piece(0x101, 0x101), piece(0x102, 0x101), piece(0x1010, 1)]);
+        old([chunk(0x10, 0xf), chunk(0x10, 0x10), chunk(0x101, 0x101), chunk(0x102, 0x101), chunk(0x1010, 1)]);
     let facts = Facts { objects, manifests, parts, ..Facts::default() };
     // Of a node that no backup knows nothing goes: nobody can tell what its log is needed for.
-    assert_eq!(unneeded(&facts, &days(30)), [piece(0x10, 0xf), piece(0x102, 0x101)]);
+    assert_eq!(unneeded(&facts, &days(30)), [chunk(0x10, 0xf), chunk(0x102, 0x101)]);
 }
 
 /// A backup under way used an object of an old backup; that was let go and its objects were removed before the manifest of
@@ -226,8 +226,8 @@ fn b080_what_a_backup_under_way_uses_stays() {
     facts.parts.push(under_way.clone());
     let gone = unneeded(&facts, &days(30));
     assert!(!gone.contains(&file(1).key()), "the object that both use");
-    assert!(gone.contains(&facts.parts[0].key()) && gone.contains(&layout::piece(NodeId(1), 5)));
-    assert!(!gone.contains(&layout::piece(NodeId(1), 6)), "the log behind its part");
+    assert!(gone.contains(&facts.parts[0].key()) && gone.contains(&layout::chunk(NodeId(1), 5)));
+    assert!(!gone.contains(&layout::chunk(NodeId(1), 6)), "the log behind its part");
     assert!(!gone.iter().any(|key| key.contains(&under_way.backup.to_string())), "{gone:?}");
 
     // Once it has lasted too long no manifest of it may be written, and what it alone uses goes.
@@ -235,7 +235,7 @@ fn b080_what_a_backup_under_way_uses_stays() {
     assert!(!facts.intents[0].may_complete(NOW));
     let gone = unneeded(&facts, &days(30));
     assert!(
-        gone.contains(&file(1).key()) && gone.contains(&under_way.key()) && gone.contains(&layout::piece(NodeId(1), 6))
+        gone.contains(&file(1).key()) && gone.contains(&under_way.key()) && gone.contains(&layout::chunk(NodeId(1), 6))
     );
     assert!(gone.contains(&layout::intent(under_way.backup)));
 }
@@ -278,16 +278,16 @@ proptest! {
             files.sort_unstable();
             files.dedup();
             let part = part(at as u128 + 1, 1 + at as u32 % 2, *first, &files);
-            let piece = (part.node.0, *first);
+            let chunk = (part.node.0, *first);
             let scope = if *narrow { Scope::Keyspace(KeyspaceId(1)) } else { Scope::All };
-            let manifest = manifest(*day, if *tagged { "t" } else { "" }, &[&part], &[piece]);
+            let manifest = manifest(*day, if *tagged { "t" } else { "" }, &[&part], &[chunk]);
             facts.manifests.push(Manifest { scope, ..manifest });
             facts.parts.push(part);
         }
         let files = (0..40).map(|number| file(number).key());
-        let pieces = (1..=2).flat_map(|node| (0..30).map(move |number| layout::piece(NodeId(node), number)));
+        let chunks = (1..=2).flat_map(|node| (0..30).map(move |number| layout::chunk(NodeId(node), number)));
         let rest = facts.manifests.iter().map(Manifest::key).chain(facts.parts.iter().map(Part::key));
-        facts.objects = old(files.chain(pieces).chain(rest));
+        facts.objects = old(files.chain(chunks).chain(rest));
         let retention = Retention { days: keep_days, count, ..Retention::default() };
         let marks = mark(&facts, &retention, NOW, GRACE_US);
         prop_assert_eq!(marks.needed.0 as usize + marks.unneeded.len(), facts.objects.len());
@@ -303,8 +303,8 @@ proptest! {
             let is_kept = whole || manifest.tag == "t";
             prop_assert_eq!(is_kept, !gone.contains(manifest.key().as_str()));
             if is_kept {
-                let pieces = manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number));
-                for key in part.files.iter().map(StoredFile::key).chain(pieces).chain([part.key()]) {
+                let chunks = manifest.chunks.iter().map(|chunk| layout::chunk(chunk.node, chunk.number));
+                for key in part.files.iter().map(StoredFile::key).chain(chunks).chain([part.key()]) {
                     prop_assert!(!gone.contains(key.as_str()), "{} of {}", key, manifest.backup);
                 }
             }
@@ -312,8 +312,8 @@ proptest! {
             let is_before_counted_full = full > 0 && count.is_some_and(|count| full >= count as usize);
             let is_young = keep_days.is_some_and(|days| days_old <= i64::from(days));
             if whole && (manifest.scope == Scope::All || is_young || !is_before_counted_full) {
-                for number in part.first_piece..30 {
-                    prop_assert!(!gone.contains(layout::piece(part.node, number).as_str()));
+                for number in part.first_chunk..30 {
+                    prop_assert!(!gone.contains(layout::chunk(part.node, number).as_str()));
                 }
             }
         }
@@ -335,10 +335,10 @@ fn partial_backups_displace_each_other_but_never_the_last_full_one() {
     let retention = Retention { count: Some(2), ..days(1) };
     let kept = |facts: &Facts| Vec::from_iter(retention.kept(&facts.manifests, NOW).keys().map(Uuid::as_u128));
     assert_eq!(kept(&facts), [10, 20, 40, 50], "day 20 is the newest backup of node 1");
-    facts.objects = old((4..60).map(|number| layout::piece(NodeId(2), number)).chain([file(1).key(), file(50).key()]));
+    facts.objects = old((4..60).map(|number| layout::chunk(NodeId(2), number)).chain([file(1).key(), file(50).key()]));
     let uploaded = |manifest: &Manifest| Seen { key: manifest.key(), bytes: 10, modified_at: manifest.cut };
     facts.objects.extend(facts.manifests.iter().map(uploaded));
-    assert_eq!(unneeded(&facts, &retention), [layout::piece(NodeId(2), 4), facts.manifests[2].key()]);
+    assert_eq!(unneeded(&facts, &retention), [layout::chunk(NodeId(2), 4), facts.manifests[2].key()]);
 
     facts.manifests.extend([60, 70].map(|day| manifest(day, "", &[&part(day as u128, 1, 1, &[])], &[])));
     assert_eq!(kept(&facts), [60, 70], "partial backups do not outlive the outage");
@@ -348,8 +348,9 @@ fn partial_backups_displace_each_other_but_never_the_last_full_one() {
 fn the_logs_of_spares_and_retired_nodes_are_pruned() {
     let zone = Zone { region: "eu".to_owned(), name: "a".to_owned() };
     let members = vec![Member { zone: zone.clone(), peer_address: "a:1".to_owned(), client_address: "a:2".to_owned() }];
-    let born = Birth { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(3).unwrap(), members };
-    let mut state = birth_at(&born, Level::NEWEST).unwrap();
+    let born =
+        BootstrapRecord { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(3).unwrap(), members };
+    let mut state = initial_state(&born, Level::NEWEST).unwrap();
     let [spare, retired] =
         ["b", "c"].map(|host| state.add_node(zone.clone(), format!("{host}:1"), format!("{host}:2")));
     for change in [TopologyChange::Remove { node: retired, spare: None }, TopologyChange::Retire { node: retired }] {
@@ -361,7 +362,7 @@ fn the_logs_of_spares_and_retired_nodes_are_pruned() {
     let mut facts = two();
     facts.manifests[1].state = state.encode().into();
     let newer = NodeId(9);
-    facts.objects.extend(old([spare, retired, newer].iter().flat_map(|id| [1, 2].map(|it| layout::piece(*id, it)))));
-    let expected = [layout::piece(spare, 1), layout::piece(retired, 1), layout::piece(retired, 2)];
+    facts.objects.extend(old([spare, retired, newer].iter().flat_map(|id| [1, 2].map(|it| layout::chunk(*id, it)))));
+    let expected = [layout::chunk(spare, 1), layout::chunk(retired, 1), layout::chunk(retired, 2)];
     assert_eq!(unneeded(&facts, &Retention::default())[2..], expected);
 }

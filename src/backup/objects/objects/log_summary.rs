@@ -20,9 +20,9 @@ use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 use uuid::Uuid;
 
+use super::log_chunk::LogChunkHead;
 use super::manifest::Listed;
 use super::part::{put_sets, read_sets};
-use super::piece::PieceHead;
 
 /// The key prefix of all summaries.
 pub const SUMMARIES: &str = "summary/";
@@ -42,7 +42,7 @@ const CHUNK_LEAST_BYTES: usize = 54;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SummarizedChunk {
     /// Its header, without mutation IDs and cluster states.
-    pub head: PieceHead,
+    pub head: LogChunkHead,
     /// Whether its own header records cluster states.
     pub has_states: bool,
     /// The keyspaces of its mutation IDs, ascending.
@@ -98,20 +98,20 @@ impl SummaryKey {
 
 impl LogSummary {
     /// The summary of one chunk.
-    pub fn of(head: &PieceHead, object: Listed) -> LogSummary {
+    pub fn of(head: &LogChunkHead, object: Listed) -> LogSummary {
         let mut summary = LogSummary { chunks: Vec::new(), names: ReceivedSets::new() };
         summary.push(head, object);
         summary
     }
 
     /// Whether `head` is the next chunk, and there is room for it.
-    pub fn is_continued_by(&self, head: &PieceHead) -> bool {
+    pub fn is_continued_by(&self, head: &LogChunkHead) -> bool {
         let last = self.last();
         last.number.checked_add(1) == Some(head.number) && last.to == head.from && self.chunks.len() < SUMMARY_CHUNKS
     }
 
     /// Adds a chunk that [continues](LogSummary::is_continued_by) it.
-    pub fn push(&mut self, head: &PieceHead, object: Listed) {
+    pub fn push(&mut self, head: &LogChunkHead, object: Listed) {
         assert!(self.chunks.is_empty() || self.is_continued_by(head), "the chunks of a summary are consecutive");
 
         let mut keyspaces: Vec<KeyspaceId> = head.names.keys().map(|(keyspace, _)| *keyspace).collect();
@@ -121,7 +121,7 @@ impl LogSummary {
         }
 
         let has_states = !head.states.is_empty();
-        let head = PieceHead { names: ReceivedSets::new(), states: Vec::new(), ..*head };
+        let head = LogChunkHead { names: ReceivedSets::new(), states: Vec::new(), ..*head };
         self.chunks.push(SummarizedChunk { head, has_states, keyspaces, object });
     }
 
@@ -148,12 +148,12 @@ impl LogSummary {
     }
 
     /// The header of its first chunk.
-    pub fn first(&self) -> &PieceHead {
+    pub fn first(&self) -> &LogChunkHead {
         &self.chunks[0].head
     }
 
     /// The header of its last chunk.
-    pub fn last(&self) -> &PieceHead {
+    pub fn last(&self) -> &LogChunkHead {
         &self.chunks[self.chunks.len() - 1].head
     }
 
@@ -218,7 +218,7 @@ impl SummarizedChunk {
     fn put(&self, out: &mut Vec<u8>) {
         let head = &self.head;
         head.to.put(out);
-        out.extend(head.told.0.to_le_bytes());
+        out.extend(head.reported.0.to_le_bytes());
         out.extend(head.made_at.0.to_le_bytes());
         put_varint(out, head.records);
         if let Some((lowest, highest)) = head.stamps {
@@ -235,13 +235,13 @@ impl SummarizedChunk {
     }
 
     fn read(reader: &mut Reader, (cluster, node, number): (Uuid, NodeId, u64), from: Position) -> Result<Self> {
-        let mut head = PieceHead {
+        let mut head = LogChunkHead {
             cluster,
             node,
             number,
             from,
             to: Position::read(reader)?,
-            told: Stamp(reader.i64()?),
+            reported: Stamp(reader.i64()?),
             made_at: Stamp(reader.i64()?),
             records: reader.varint()?,
             stamps: None,

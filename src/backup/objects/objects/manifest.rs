@@ -119,7 +119,7 @@ pub struct ListedPart {
 
 /// A manifest's entry for a log chunk that the cut needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListedPiece {
+pub struct ListedChunk {
     /// The node whose log the chunk belongs to.
     pub node: NodeId,
     /// The chunk's number.
@@ -159,7 +159,7 @@ pub struct Manifest {
     /// The part of each node that took part, in ascending order of nodes.
     pub parts: Vec<ListedPart>,
     /// The log chunks that the cut needs, in ascending order of node and number.
-    pub pieces: Vec<ListedPiece>,
+    pub chunks: Vec<ListedChunk>,
     /// Nodes that did not take part.
     pub absent: Vec<Absent>,
 }
@@ -188,11 +188,11 @@ impl Manifest {
             put_varint(&mut out, part.file_bytes);
         }
 
-        put_varint(&mut out, self.pieces.len() as u64);
-        for piece in &self.pieces {
-            out.extend(piece.node.0.to_le_bytes());
-            out.extend(piece.number.to_le_bytes());
-            piece.object.put(&mut out);
+        put_varint(&mut out, self.chunks.len() as u64);
+        for chunk in &self.chunks {
+            out.extend(chunk.node.0.to_le_bytes());
+            out.extend(chunk.number.to_le_bytes());
+            chunk.object.put(&mut out);
         }
 
         put_varint(&mut out, self.absent.len() as u64);
@@ -218,17 +218,17 @@ impl Manifest {
             cut: Stamp(reader.i64()?),
             state: reader.bytes()?,
             parts: (0..reader.count(PART_LEAST_BYTES)?).map(|_| read_part(reader)).collect::<Result<_>>()?,
-            pieces: (0..reader.count(PIECE_LEAST_BYTES)?).map(|_| read_piece(reader)).collect::<Result<_>>()?,
+            chunks: (0..reader.count(PIECE_LEAST_BYTES)?).map(|_| read_chunk(reader)).collect::<Result<_>>()?,
             absent: (0..reader.count(ABSENT_LEAST_BYTES)?).map(|_| read_absent(reader)).collect::<Result<_>>()?,
         };
         reader.end()?;
 
         let parts_ascend = manifest.parts.is_sorted_by(|one, next| one.node < next.node);
-        let place = |piece: &ListedPiece| (piece.node, piece.number);
+        let place = |chunk: &ListedChunk| (chunk.node, chunk.number);
         if key != manifest.key() {
             return Err(damaged(Kind::Manifest, key, "the content does not match the key"));
         }
-        if !parts_ascend || !manifest.pieces.is_sorted_by(|one, next| place(one) < place(next)) {
+        if !parts_ascend || !manifest.chunks.is_sorted_by(|one, next| place(one) < place(next)) {
             return Err(damaged(Kind::Manifest, key, "parts or log chunks are not in ascending order"));
         }
         Ok(manifest)
@@ -237,13 +237,13 @@ impl Manifest {
     /// The total size of the objects that it lists, in bytes.
     pub fn bytes(&self) -> u64 {
         let parts = self.parts.iter().map(|part| part.object.bytes + part.file_bytes).sum::<u64>();
-        parts + self.pieces.iter().map(|piece| piece.object.bytes).sum::<u64>()
+        parts + self.chunks.iter().map(|chunk| chunk.object.bytes).sum::<u64>()
     }
 
     /// The number of objects that it lists. A file that several nodes have counts once for each.
     pub fn objects(&self) -> u64 {
         let parts = self.parts.iter().map(|part| 1 + part.files).sum::<u64>();
-        parts + self.pieces.len() as u64
+        parts + self.chunks.len() as u64
     }
 }
 
@@ -253,8 +253,8 @@ fn read_part(reader: &mut Reader) -> Result<ListedPart> {
     Ok(ListedPart { node, object, files: reader.varint()?, file_bytes: reader.varint()? })
 }
 
-fn read_piece(reader: &mut Reader) -> Result<ListedPiece> {
-    Ok(ListedPiece { node: NodeId(reader.u32()?), number: reader.u64()?, object: Listed::read(reader)? })
+fn read_chunk(reader: &mut Reader) -> Result<ListedChunk> {
+    Ok(ListedChunk { node: NodeId(reader.u32()?), number: reader.u64()?, object: Listed::read(reader)? })
 }
 
 fn read_absent(reader: &mut Reader) -> Result<Absent> {

@@ -31,7 +31,7 @@ pub enum Kind {
     /// One node's part of a backup.
     Part = 1,
     /// A chunk of a node's log.
-    Piece = 2,
+    LogChunk = 2,
     /// The manifest of a complete backup.
     Manifest = 3,
     /// The index of all complete backups.
@@ -39,7 +39,7 @@ pub enum Kind {
     /// The record of a backup that has been started.
     Intent = 5,
     /// A prune run's list of objects marked for deletion.
-    Condemned = 6,
+    DeletionList = 6,
     /// The prune lease.
     Lease = 7,
     /// The hold of a restore, or the marker of a load.
@@ -50,16 +50,16 @@ impl Kind {
     /// The version that is written.
     fn version(self) -> u32 {
         match self {
-            Kind::Part | Kind::Piece => 2,
+            Kind::Part | Kind::LogChunk => 2,
             Kind::Manifest | Kind::Index | Kind::Intent => 1,
-            Kind::Condemned | Kind::Lease | Kind::Hold => 1,
+            Kind::DeletionList | Kind::Lease | Kind::Hold => 1,
         }
     }
 
     /// The newest version that is read.
     fn newest(self) -> u32 {
         match self {
-            Kind::Piece => 5,
+            Kind::LogChunk => 5,
             Kind::Hold => super::origin::MARKER_VERSION,
             _ => self.version(),
         }
@@ -69,11 +69,11 @@ impl Kind {
     pub(in crate::objects) fn name(self) -> &'static str {
         match self {
             Kind::Part => "backup part",
-            Kind::Piece => "log chunk",
+            Kind::LogChunk => "log chunk",
             Kind::Manifest => "backup manifest",
             Kind::Index => "backup index",
             Kind::Intent => "backup intent",
-            Kind::Condemned => "list of objects marked for deletion",
+            Kind::DeletionList => "list of objects marked for deletion",
             Kind::Lease => "prune lease",
             Kind::Hold => "restore hold",
         }

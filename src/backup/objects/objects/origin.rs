@@ -19,7 +19,7 @@ use trefoil_model::codec::varint::put_bytes;
 use trefoil_model::{Result, TableId};
 use uuid::Uuid;
 
-use super::condemned::Hold;
+use super::deletion_list::Hold;
 use super::object::{Kind, damaged, open, open_bare, seal_as};
 use crate::objects::layout;
 

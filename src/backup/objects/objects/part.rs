@@ -42,7 +42,7 @@ pub struct Part {
     /// Every record of these tables that ends at or before this position of the node's log is in the files.
     pub position: Position,
     /// The number of the node's first log chunk that may hold records which the files lack.
-    pub first_piece: u64,
+    pub first_chunk: u64,
     /// No record in the files has a later HLC timestamp.
     pub highest: Stamp,
     /// The tables, ascending by id.
@@ -87,7 +87,7 @@ impl Part {
         out.push(self.vnode_bits.bits());
         out.extend(self.made_at.0.to_le_bytes());
         self.position.put(&mut out);
-        out.extend(self.first_piece.to_le_bytes());
+        out.extend(self.first_chunk.to_le_bytes());
         out.extend(self.highest.0.to_le_bytes());
 
         put_varint(&mut out, self.tables.len() as u64);
@@ -118,7 +118,7 @@ impl Part {
             vnode_bits: read_vnode_bits(reader)?,
             made_at: Stamp(reader.i64()?),
             position: Position::read(reader)?,
-            first_piece: reader.u64()?,
+            first_chunk: reader.u64()?,
             highest: Stamp(reader.i64()?),
             tables: (0..reader.count(TABLE_LEAST_BYTES)?).map(|_| TableInfo::read(reader)).collect::<Result<_>>()?,
             files: (0..reader.count(FILE_LEAST_BYTES)?).map(|_| read_file(reader)).collect::<Result<_>>()?,

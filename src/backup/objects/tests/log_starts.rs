@@ -10,7 +10,7 @@ fn a_log_that_may_have_lost_its_start_is_no_part_of_the_empty_backup() {
         [(Level::THREE, 1, 9, true), (Level::THREE, 2, 0, true), (Level::THREE, 2, 9, false), (Level::TWO, 1, 0, false)]
     {
         let states = vec![StateAt { applied_at: Stamp(5), state: cluster(level, &["eu"], &[]).encode().into() }];
-        let first = PieceHead { from: Position { segment, offset: 4_096 }, records, states, ..head(1, 0, 0, 0) };
+        let first = LogChunkHead { from: Position { segment, offset: 4_096 }, records, states, ..head(1, 0, 0, 0) };
         assert_eq!(empty_part(&first).unwrap().is_some(), is_part, "{level}, {segment}, {records}");
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Level, Member, Plan, PlanStart, Target, TopologyChange, birth_at,
+    BootstrapRecord, ClusterState, Entry, Level, Member, Plan, PlanStart, Target, TopologyChange, initial_state,
 };
 use trefoil_meta::ring::{Node, NodeState, Phase, Zone, assign, members_by_zone};
 use trefoil_model::{CreateKeyspace, Instant, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
@@ -90,7 +90,9 @@ fn the_recovery_point_judges_one_vnode_of_each_kind_and_equals_that_of_all() {
             client_address: format!("n{id}:2"),
         };
         let (vnode_bits, members) = (VnodeBits::new(bits).unwrap(), (1..=6).map(member).collect());
-        let born = birth_at(&Birth { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::NEWEST).unwrap();
+        let born =
+            initial_state(&BootstrapRecord { cluster: CLUSTER, name: "c".into(), vnode_bits, members }, Level::NEWEST)
+                .unwrap();
         let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
         let taken = applied(&born, &Entry::from(keyspace));
 

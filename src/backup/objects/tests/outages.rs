@@ -9,7 +9,7 @@ use trefoil_storage::received::ReceivedSet;
 
 use super::{cluster, head, manifest};
 use crate::objects::{
-    ArchivedWrites, IndexEntry, KeyspaceReach, LeftOut, PARTIAL_TAG, PieceHead, SCHEDULED_TAG, Scope,
+    ArchivedWrites, IndexEntry, KeyspaceReach, LeftOut, LogChunkHead, PARTIAL_TAG, SCHEDULED_TAG, Scope,
     completes_partially, is_outage, satisfying_schedule,
 };
 
@@ -47,17 +47,17 @@ impl Archive {
         for (node, (first_s, end_s)) in (1..).map(NodeId).zip(firsts_s.into_iter().zip(ends_s)) {
             let held =
                 || state.schema().keyspaces().filter(|keyspace| state.ring().is_holder(keyspace, Vnode(0), node));
-            let chunk = |made_s: i64| PieceHead {
-                told: at_s(made_s - behind_s),
+            let chunk = |made_s: i64| LogChunkHead {
+                reported: at_s(made_s - behind_s),
                 made_at: at_s(made_s),
                 stamps: Some((at_s(made_s - every_s), at_s(made_s))),
                 names: held().map(|keyspace| ((keyspace.id, Vnode(0)), ReceivedSet::default())).collect(),
                 ..head(1, 0, 0, 0)
             };
-            let log: Vec<PieceHead> = (1_000 + first_s..end_s).step_by(every_s as usize).map(chunk).collect();
+            let log: Vec<LogChunkHead> = (1_000 + first_s..end_s).step_by(every_s as usize).map(chunk).collect();
             log.iter().for_each(|head| writes.add_chunk(head));
             writes.add_pace(&log);
-            closed.insert(node, log.last().unwrap().told);
+            closed.insert(node, log.last().unwrap().reported);
             newest = newest.max(log.last().unwrap().made_at);
         }
         let keyspaces =
@@ -114,7 +114,7 @@ proptest! {
 fn a_lag_that_grows_back_after_a_node_has_stopped_strands_nothing() {
     // The drained watermark stops at second 100; the log goes on for 20 seconds.
     let chunk =
-        |made_s: i64| PieceHead { told: at_s((made_s - 3).min(100)), made_at: at_s(made_s), ..head(1, 0, 0, 0) };
+        |made_s: i64| LogChunkHead { reported: at_s((made_s - 3).min(100)), made_at: at_s(made_s), ..head(1, 0, 0, 0) };
     let mut writes = ArchivedWrites::default();
     writes.add_pace(&(50..=120).step_by(5).map(chunk).collect::<Vec<_>>());
     assert_eq!(writes.ragged_end(at_s(100)), at_s(125));

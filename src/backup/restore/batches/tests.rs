@@ -2,24 +2,26 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, VALUE_COLUMN, apply, birth_at};
+use trefoil_meta::metadata::{
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, VALUE_COLUMN, apply, initial_state,
+};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, InternalTable,
-    Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Type, VnodeBits,
+    Mutation, MutationId, NodeId, PartitionKey, Row, Stamp, Table, TableId, TableOptions, Type, VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
 use uuid::Uuid;
 
 use super::{BatchParts, BatchSearch};
 use crate::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
-use crate::objects::{Piece, PieceHead};
+use crate::objects::{LogChunk, LogChunkHead};
 
 const TABLE: TableId = TableId(Uuid::from_u128(1));
-const NAME: MutationName = MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 };
+const NAME: MutationId = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };
 const BEGAN: Stamp = Stamp(1_000_000_000_000);
 const LATENESS_S: u32 = 600;
 
@@ -39,7 +41,8 @@ impl World {
     fn new() -> World {
         let zone = Zone { region: "r".into(), name: "a".into() };
         let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
         let table = CreateTable {
             keyspace: "ks".into(),
             name: "t".into(),
@@ -49,7 +52,7 @@ impl World {
         };
         let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
         let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
-        let first = birth_at(&birth, Level::THREE).unwrap();
+        let first = initial_state(&bootstrap, Level::THREE).unwrap();
         let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
         let id = TableId::internal(state.schema().table(TABLE).unwrap().keyspace, InternalTable::Batches);
         let batches = Table::clone(state.schema().table(id).unwrap());
@@ -64,7 +67,7 @@ impl World {
     }
 
     /// A chunk that writes the entry, and perhaps deletes it.
-    fn chunk(&self, deleted: Option<Stamp>, told: Stamp) -> Piece {
+    fn chunk(&self, deleted: Option<Stamp>, reported: Stamp) -> LogChunk {
         let versions = [Some((BEGAN, CellKind::Live(self.entry.value.clone())))].into_iter();
         let versions = versions.chain([deleted.map(|at| (at, CellKind::Tombstone { ldt_s: at.seconds() }))]).flatten();
         let logged = (1..).zip(versions).map(|(offset, (stamp, kind))| {
@@ -74,13 +77,13 @@ impl World {
             let record = CheckedRecord::encode(RecordKind::Named(NAME), self.batches.keyspace, stamp, &mutation);
             Logged { end: Position { segment: 0, offset }, record }
         });
-        chunk(&logged.collect::<Vec<_>>(), told)
+        chunk(&logged.collect::<Vec<_>>(), reported)
     }
 
     /// Whether the chunk ends the search, and the parts that it yields.
-    fn search(&self, piece: &Piece, at: Stamp) -> (bool, BatchParts) {
+    fn search(&self, chunk: &LogChunk, at: Stamp) -> (bool, BatchParts) {
         let (mut search, mut parts) = (BatchSearch::new(at), BatchParts::default());
-        let is_over = search.needs(&piece.head) && search.add_chunk(piece).unwrap();
+        let is_over = search.needs(&chunk.head) && search.add_chunk(chunk).unwrap();
         parts.add(search, &self.state).unwrap();
         (is_over, parts)
     }
@@ -90,40 +93,40 @@ fn key() -> PartitionKey {
     PartitionKey::from_bytes(Bytes::from_static(&[0, 0, 0, 7]))
 }
 
-fn chunk(records: &[Logged], told: Stamp) -> Piece {
-    let head = PieceHead {
+fn chunk(records: &[Logged], reported: Stamp) -> LogChunk {
+    let head = LogChunkHead {
         cluster: Uuid::nil(),
         node: NodeId(1),
         number: 1,
         from: Position::default(),
         to: Position { segment: 0, offset: 9 },
-        told,
-        made_at: told,
+        reported,
+        made_at: reported,
         records: 0,
         stamps: None,
         names: Default::default(),
         states: Vec::new(),
     };
-    Piece::new(head, records, VnodeBits::new(0).unwrap())
+    LogChunk::new(head, records, VnodeBits::new(0).unwrap())
 }
 
 #[test]
 fn a_batch_is_completed_from_its_entry_until_its_deletion() {
     let world = World::new();
-    let piece = world.chunk(Some(after_s(2)), after_s(9));
+    let chunk = world.chunk(Some(after_s(2)), after_s(9));
     for (at, is_open) in [(Stamp(BEGAN.0 - 1), false), (BEGAN, true), (after_s(1), true), (after_s(2), false)] {
         let expected = Vec::from_iter(is_open.then(|| world.part.clone()));
-        assert_eq!(world.search(&piece, at).1.of_table(TABLE), expected, "{at:?}");
+        assert_eq!(world.search(&chunk, at).1.of_table(TABLE), expected, "{at:?}");
     }
 }
 
 #[test]
 fn a_part_that_is_too_late_as_of_the_time_is_dropped_and_reported() {
     let (world, last) = (World::new(), after_s(i64::from(LATENESS_S)));
-    let (piece, too_late) = (world.chunk(None, after_s(9_000)), Stamp(last.0 + 1));
-    let parts = world.search(&piece, last).1;
+    let (chunk, too_late) = (world.chunk(None, after_s(9_000)), Stamp(last.0 + 1));
+    let parts = world.search(&chunk, last).1;
     assert_eq!((parts.of_table(TABLE).len(), parts.warning(TABLE, "ks.t")), (1, None));
-    let parts = world.search(&piece, too_late).1;
+    let parts = world.search(&chunk, too_late).1;
     assert!(parts.of_table(TABLE).is_empty() && parts.warning(TABLE, "ks.t").unwrap().contains("1 of their parts"));
     // The log of a node that died never gets the deletion.
     let parts = world.search(&world.chunk(None, after_s(1)), too_late).1;
@@ -134,11 +137,11 @@ fn a_part_that_is_too_late_as_of_the_time_is_dropped_and_reported() {
 fn at_level_4_a_part_is_too_late_only_as_of_the_base_backup() {
     let world = World::new();
     let state = apply(&world.state, Epoch::default(), &Entry::LevelRaised(Level::FOUR)).0;
-    let piece = world.chunk(None, after_s(9_000));
+    let chunk = world.chunk(None, after_s(9_000));
     for (cut_s, count) in [(i64::from(LATENESS_S), 1), (i64::from(LATENESS_S) + 1, 0)] {
         let mut search = BatchSearch::new(after_s(8_000)).after_cut(after_s(cut_s));
-        assert!(search.needs(&piece.head));
-        search.add_chunk(&piece).unwrap();
+        assert!(search.needs(&chunk.head));
+        search.add_chunk(&chunk).unwrap();
 
         let mut parts = BatchParts::default();
         parts.add(search, &state).unwrap();
@@ -150,9 +153,9 @@ fn at_level_4_a_part_is_too_late_only_as_of_the_base_backup() {
 fn a_checkpoint_ends_the_search_only_from_its_time_on() {
     let world = World::new();
     let checkpoint = BatchCheckpoint { valid_from: after_s(5), entries: vec![world.entry.clone()] };
-    let piece = chunk(&[], after_s(3)).with_checkpoint(&checkpoint);
-    assert!(!world.search(&piece, after_s(4)).0);
-    let (is_over, parts) = world.search(&piece, after_s(5));
+    let log_chunk = chunk(&[], after_s(3)).with_checkpoint(&checkpoint);
+    assert!(!world.search(&log_chunk, after_s(4)).0);
+    let (is_over, parts) = world.search(&log_chunk, after_s(5));
     assert_eq!((is_over, parts.of_table(TABLE)), (true, vec![world.part.clone()]));
 }
 

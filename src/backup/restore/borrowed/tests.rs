@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use crate::naive::{CLUSTERING, TABLE, delete_rows, partition_key, row_key, rows, value};
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, birth_at,
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, Direction, Durability,
-    Identity, KeyspaceId, LiveColumns, Merge, Mutation, MutationName, NodeId, ScanRange, Slice, Stamp, Table, TableId,
+    Identity, KeyspaceId, LiveColumns, Merge, Mutation, MutationId, NodeId, ScanRange, Slice, Stamp, Table, TableId,
     TableOptions, Timestamps, Type, Vnode, VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
@@ -28,7 +28,7 @@ use uuid::Uuid;
 
 use crate::archive::{Mark, part_of};
 use crate::objects::objects::sections::PartSections;
-use crate::objects::{Manifest, Part, Piece, PieceHead, RequiredRegions, Scope};
+use crate::objects::{LogChunk, LogChunkHead, Manifest, Part, RequiredRegions, Scope};
 use crate::restore::partitions::VisibleRows;
 use crate::restore::{LogTail, PointInTime, Reached, Span, TableCopies};
 
@@ -66,7 +66,7 @@ fn cluster(copies: u32) -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let (vnode_bits, members) = (VnodeBits::new(2).unwrap(), ["a", "b", "c"].map(member).to_vec());
-    let birth = Birth { cluster: Uuid::from_u128(1), name: "c".to_owned(), vnode_bits, members };
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(1), name: "c".to_owned(), vnode_bits, members };
     let replication = BTreeMap::from([("eu".to_owned(), copies)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
     let table = CreateTable {
@@ -77,7 +77,7 @@ fn cluster(copies: u32) -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }];
-    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
+    entries.iter().fold(initial_state(&bootstrap, Level::NEWEST).unwrap(), |state, entry| applied(&state, entry))
 }
 
 fn open(state: &ClusterState, node: NodeId, keyspace: KeyspaceId) -> Store {
@@ -154,7 +154,7 @@ impl World {
 
     fn send(&mut self, mutation: &Mutation, nodes: &[NodeId]) -> CheckedRecord {
         self.sequence += 1;
-        let name = MutationName { origin: B, incarnation: 1, sequence: self.sequence };
+        let name = MutationId { origin: B, incarnation: 1, sequence: self.sequence };
         let record = CheckedRecord::encode(RecordKind::Named(name), self.keyspace, self.now, mutation);
         self.deliver(&record, nodes);
         record
@@ -226,14 +226,14 @@ impl World {
     }
 
     /// The whole log of a node.
-    fn chunk(&self, node: NodeId) -> Piece {
-        let head = PieceHead {
+    fn chunk(&self, node: NodeId) -> LogChunk {
+        let head = LogChunkHead {
             cluster: self.state.cluster(),
             node,
             number: 1,
             from: Position::default(),
             to: Position { segment: u64::MAX, offset: 0 },
-            told: self.now,
+            reported: self.now,
             made_at: self.now,
             records: 0,
             stamps: None,
@@ -241,7 +241,7 @@ impl World {
             states: Vec::new(),
         };
         let log = self.logs.get(&node).map_or(&[][..], Vec::as_slice);
-        Piece::new(head, log, self.state.ring().vnode_bits())
+        LogChunk::new(head, log, self.state.ring().vnode_bits())
     }
 
     /// The rows that a restore to the present shows if the manifest lists `nodes`, and whose SSTables it reads.
@@ -256,7 +256,7 @@ impl World {
             cut: self.now,
             state: self.state.encode().into(),
             parts: Vec::new(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             absent: Vec::new(),
         };
         let mut tails = Vec::new();

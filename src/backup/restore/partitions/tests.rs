@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use trefoil_model::codec::mutation::decode_mutation;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
 use trefoil_model::{
-    Cell, CellKind, Column, ColumnId, ColumnKind, Direction, Fragment, KeyspaceId, LiveColumns, Mutation, MutationName,
+    Cell, CellKind, Column, ColumnId, ColumnKind, Direction, Fragment, KeyspaceId, LiveColumns, Mutation, MutationId,
     NodeId, PartitionHeader, PurgeBy, Row, Slice, Stamp, Stream, Table, TableId, TableOptions, Timestamp, Type,
 };
 use uuid::Uuid;
@@ -104,7 +104,7 @@ proptest! {
         prop_assert_eq!(deletes.iter().position(|deletes| *deletes), Some(second.len() - 1));
         if size.is_writable() {
             prop_assert_eq!(second.len() == 1, size.is_atomic());
-            let name = MutationName { origin: NodeId(u32::MAX), incarnation: u64::MAX, sequence: u64::MAX };
+            let name = MutationId { origin: NodeId(u32::MAX), incarnation: u64::MAX, sequence: u64::MAX };
             for mutation in &second {
                 let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), Stamp(1 << 51), mutation);
                 prop_assert!(record.bytes().len() <= bytes_max);

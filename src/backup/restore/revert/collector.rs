@@ -13,7 +13,7 @@ use super::batches::Batches;
 use super::marks::Marks;
 use super::spool::Spool;
 use super::survey::Touched;
-use crate::objects::{PieceHead, RequiredRegions};
+use crate::objects::{LogChunkHead, RequiredRegions};
 use crate::restore::partitions::Backdating;
 
 /// The records after a backup's cut.
@@ -69,7 +69,7 @@ impl Collector {
 
     /// Fails if a chunk records an undo into the table that a quorum had not loaded in the metadata `base`. Its rows are
     /// in no log.
-    pub fn check_states(&mut self, head: &PieceHead, base: &ClusterState) -> Result<()> {
+    pub fn check_states(&mut self, head: &LogChunkHead, base: &ClusterState) -> Result<()> {
         for recorded in head.states.iter().filter(|it| self.checked.insert(fingerprint(&it.state) as u64)) {
             let state = ClusterState::decode(recorded.state.clone())?;
             let table = self.view.table.id;

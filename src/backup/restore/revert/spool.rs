@@ -201,7 +201,7 @@ mod tests {
 
     use crate::naive::{rows, value};
     use trefoil_model::codec::RecordKind;
-    use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp};
+    use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp};
 
     use super::super::Batches;
     use super::super::tests::{WINDOW, spool};
@@ -210,7 +210,7 @@ mod tests {
     const MEMORY_BYTES: usize = 256 << 10;
 
     fn filled(partitions: u32) -> Spool {
-        let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
+        let kind = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 });
         let mut spool = spool(WINDOW, MEMORY_BYTES);
         for number in (0..partitions).chain(0..partitions) {
             let key = PartitionKey::from_bytes(number.to_be_bytes().to_vec().into());

@@ -13,7 +13,7 @@ use trefoil_model::codec::PaxosTag;
 use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::list::removal_mark;
 use trefoil_model::{
-    Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationName, NodeId, Row,
+    Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationId, NodeId, Row,
     Timestamp,
 };
 use trefoil_storage::vfs::Vfs;
@@ -36,7 +36,7 @@ pub(super) const WINDOW: Reversal = Reversal {
     columns: RevertedColumns::ALL,
 };
 const UNDO: Reversal = Reversal { is_undo: true, ..WINDOW };
-const NAME: MutationName = MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 };
+const NAME: MutationId = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
 
 fn columns() -> LiveColumns {

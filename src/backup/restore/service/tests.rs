@@ -5,9 +5,9 @@
 use std::num::NonZeroU32;
 
 use trefoil_meta::metadata::{
-    AdaptiveLimit, Applied, Birth, CertificateChange, ClusterState, Entry, Grant, Level, LimitChange, Member,
+    AdaptiveLimit, Applied, BootstrapRecord, CertificateChange, ClusterState, Entry, Grant, Level, LimitChange, Member,
     PasswordHash, Permission, Permit, Quota, Reason, RepairChange, RepairSchedule, RestoreBegun, RestoredTable,
-    Revocation, RevocationTarget, Right, RoleAction, RoleChange, Scope, Subject, apply, birth_at,
+    Revocation, RevocationTarget, Right, RoleAction, RoleChange, Scope, Subject, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
@@ -22,7 +22,8 @@ fn empty(level: Level) -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
     let vnode_bits = VnodeBits::new(2).unwrap();
-    birth_at(&Birth { cluster: Uuid::from_u128(1), name: "c".into(), vnode_bits, members }, level).unwrap()
+    initial_state(&BootstrapRecord { cluster: Uuid::from_u128(1), name: "c".into(), vnode_bits, members }, level)
+        .unwrap()
 }
 
 fn after(state: &ClusterState, entries: &[Entry]) -> ClusterState {

@@ -7,8 +7,8 @@ use std::num::NonZeroU32;
 use trefoil_meta::events::removal::{Before, ListedEvent, Removed};
 use trefoil_meta::events::{Event, Journal, Topic, changes};
 use trefoil_meta::metadata::{
-    Applied, Birth, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota, Reason,
-    ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, birth_at,
+    Applied, BootstrapRecord, Entry, Epoch, Grant, Level, LimitChange, Member, OldTimestamps, Permission, Quota,
+    Reason, ReplicasMerged, Rewind, RewoundTable, Right, TopologyChange, UndoNotice, Verdict, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
@@ -63,7 +63,9 @@ fn with_table(regular: &[(&str, Type)]) -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let (members, vnode_bits) = (["a", "b", "c"].map(member).into(), VnodeBits::new(0).unwrap());
-    let first = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::THREE).unwrap();
+    let first =
+        initial_state(&BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::THREE)
+            .unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
     after(&first, &[Entry::from(keyspace), create(OLD, regular)])
 }

@@ -206,13 +206,13 @@ fn any_request() -> impl Strategy<Value = Request> {
 
 /// Mutations, each told to as many replicas as a mask of three has bits: at least `least`.
 fn any_history(least: u32) -> impl Strategy<Value = Vec<(Mutation, u64)>> {
-    let told = (1..8u64).prop_filter("told to too few", move |told| told.count_ones() >= least);
-    proptest::collection::vec((any_mutation(PARTITIONS, KEYS), told), 0..16)
+    let reported = (1..8u64).prop_filter("told to too few", move |reported| reported.count_ones() >= least);
+    proptest::collection::vec((any_mutation(PARTITIONS, KEYS), reported), 0..16)
 }
 
-fn told(history: &[(Mutation, u64)]) -> Cluster {
+fn reported(history: &[(Mutation, u64)]) -> Cluster {
     let mut cluster = Cluster::of_three();
-    history.iter().for_each(|(mutation, told)| cluster.write(*told, mutation));
+    history.iter().for_each(|(mutation, reported)| cluster.write(*reported, mutation));
     cluster
 }
 
@@ -223,14 +223,14 @@ proptest! {
     /// each and in order.
     #[test]
     fn pages_together_are_the_whole(history in any_history(1), request in any_request()) {
-        let mut cluster = told(&history);
+        let mut cluster = reported(&history);
         prop_assert_eq!(read(&mut cluster, &request), request.expected(&union(&history)));
     }
 
     /// What a quorum took, a quorum reads.
     #[test]
     fn quorums_overlap(history in any_history(2), request in any_request(), nearest in 0..3usize) {
-        let mut cluster = told(&history);
+        let mut cluster = reported(&history);
         cluster.nearest_first.rotate_left(nearest);
         let request = Request { level: Consistency::Quorum, ..request };
         prop_assert_eq!(read(&mut cluster, &request), request.expected(&union(&history)));
@@ -244,7 +244,7 @@ proptest! {
         fault in select(vec![Fault::None, Fault::Fails, Fault::Silent, Fault::Malformed, Fault::LosesPower]),
         durability in select(vec![Durability::Commit, Durability::Periodic]),
     ) {
-        let mut cluster = told(&history);
+        let mut cluster = reported(&history);
         cluster.durability = durability;
         cluster.nearest_first.rotate_left(nearest);
         // One that is silent from the beginning is seen by whoever looks, if it is not the one that others stand in for.
@@ -260,7 +260,7 @@ proptest! {
     /// A read of everything at ALL leaves all replicas equal.
     #[test]
     fn a_whole_read_makes_replicas_equal(history in any_history(1), page in any_page(), command_bytes in 1..300u32) {
-        let mut cluster = told(&history);
+        let mut cluster = reported(&history);
         read(&mut cluster, &Request { page, command_bytes, ..Request::whole() });
         if page.rows_per_partition.is_none() {
             prop_assert!(cluster.holds_the_same_everywhere());

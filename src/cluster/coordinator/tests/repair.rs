@@ -24,7 +24,10 @@ fn any_history(partitions: u8) -> impl Strategy<Value = Vec<(Mutation, u8)>> {
 fn replicas(history: &[(Mutation, u8)]) -> [Replica; 3] {
     std::array::from_fn(|at| {
         let mut replica = Replica::default();
-        history.iter().filter(|(_, told)| told >> at & 1 == 1).for_each(|(mutation, _)| replica.apply(mutation));
+        history
+            .iter()
+            .filter(|(_, reported)| reported >> at & 1 == 1)
+            .for_each(|(mutation, _)| replica.apply(mutation));
         replica
     })
 }

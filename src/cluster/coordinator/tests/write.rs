@@ -154,11 +154,11 @@ proptest! {
     ) {
         let mut op = WriteOp::start(Requirement::new(Consistency::One, &SIX, 0), alive).unwrap();
         let (mut acknowledged, mut hinted) = (0, 0);
-        let mut told = |mask: u64| {
+        let mut reported = |mask: u64| {
             assert_eq!(hinted & mask, 0);
             hinted |= mask;
         };
-        told(op.take_missed());
+        reported(op.take_missed());
         for (replica, well) in steps {
             if well {
                 op.acknowledge(replica);
@@ -166,10 +166,10 @@ proptest! {
             } else {
                 op.fail(replica, FailureReason::Disconnected);
             }
-            told(op.take_missed());
+            reported(op.take_missed());
         }
         op.expire();
-        told(op.take_missed());
+        reported(op.take_missed());
         prop_assert_eq!((acknowledged | hinted) & 0b111111, 0b111111);
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use trefoil_model::NodeId;
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::Delivery;
 
@@ -16,11 +16,11 @@ use super::Delivery;
 #[derive(Default)]
 pub(super) struct Inventory {
     /// The IDs from before the call, unless the consumer has discarded their rows since.
-    resumed: Told,
+    resumed: ReportedState,
     /// The IDs to find.
-    wanted: Told,
+    wanted: ReportedState,
     /// The IDs in all answers.
-    held: Told,
+    held: ReportedState,
     /// The replicas whose whole sets are in `held`.
     answered: BTreeSet<NodeId>,
 }
@@ -28,7 +28,7 @@ pub(super) struct Inventory {
 /// The result of an inventory in which all replicas lack some IDs.
 pub(super) struct Shortfall {
     /// The IDs that the cursor keeps.
-    pub(super) held: Told,
+    pub(super) held: ReportedState,
     /// Whether a missing ID is from before the call. A loss during a call is known to the metadata, or is that of a
     /// write which only a replica had that has left in a move.
     pub(super) needs_reset: bool,
@@ -36,12 +36,12 @@ pub(super) struct Shortfall {
 
 impl Inventory {
     /// The inventory of a call that starts with the IDs `resumed`.
-    pub(super) fn of_cursor(resumed: Told) -> Inventory {
+    pub(super) fn of_cursor(resumed: ReportedState) -> Inventory {
         Inventory { resumed, ..Inventory::default() }
     }
 
     /// Forgets all answers, and also looks for the IDs `delivered`.
-    pub(super) fn restart(&mut self, delivered: &Told) {
+    pub(super) fn restart(&mut self, delivered: &ReportedState) {
         let mut wanted = delivered.clone();
         wanted.join(&self.resumed);
         *self = Inventory { wanted, ..Inventory::of_cursor(std::mem::take(&mut self.resumed)) };
@@ -49,10 +49,10 @@ impl Inventory {
 
     /// Takes a delivered answer of one of `replicas`.
     pub(super) fn count(&mut self, delivery: &Delivery, replicas: &[NodeId]) -> Option<Shortfall> {
-        if self.wanted == Told::default() {
+        if self.wanted == ReportedState::default() {
             return None;
         }
-        self.held.join(&delivery.told);
+        self.held.join(&delivery.reported);
         if delivery.is_complete {
             self.answered.insert(delivery.replica);
         }

@@ -111,7 +111,7 @@ impl Gateway {
         let request = |vnode: &Vnode| {
             let progress = &self.vnodes[vnode].progress;
             let placement = self.outlook.route(*vnode).placement;
-            VnodePull { vnode: *vnode, placement, told: progress.told.clone(), settled: progress.settled }
+            VnodePull { vnode: *vnode, placement, reported: progress.reported.clone(), settled: progress.settled }
         };
         let next_note = |vnode: &Vnode| Some((*vnode, *self.vnodes[vnode].unread_notes.get(&node)?));
         let pull = Pull {
@@ -158,7 +158,7 @@ impl Gateway {
         lead_us: i64,
         now: Now,
     ) -> Result<(), FeedError> {
-        let VnodeChanges { changes, told, rest, reconciled } = answer;
+        let VnodeChanges { changes, reported, rest, reconciled } = answer;
         let progress = &self.vnodes[&vnode].progress;
         self.outlook.check_age(progress, LAG_GRACE_S, now.wall)?;
 
@@ -199,7 +199,7 @@ impl Gateway {
             position: Bytes::new(),
             failures: 0,
             is_complete: rest == Rest::Nothing,
-            told,
+            reported,
             through,
             settled,
             reset_at: ends_gap.then(|| now.instant.plus_us(GAP_DELAY_US)),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_model::{Instant, NodeId, Stamp, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::{Action, Gateway, Now};
 use crate::feed::cursor::{ResetReason, Stage};
@@ -62,7 +62,7 @@ pub(super) struct Delivery {
     /// The replica had no further changes.
     pub(super) is_complete: bool,
     /// This and the following fields hold once the last page is sent.
-    pub(super) told: Told,
+    pub(super) reported: ReportedState,
     pub(super) through: Stamp,
     pub(super) settled: Stamp,
     /// Set if earlier changes may have expired unseen.
@@ -179,8 +179,10 @@ impl Gateway {
 
             // Another replica may have supplied the same changes since the pull began.
             if delivery.position.is_empty() {
-                let told = &state.progress.told;
-                let is_new = |it: &&Change| !told.lists(it.id) && it.id.incarnation >= told.floors().of(it.id.origin);
+                let reported = &state.progress.reported;
+                let is_new = |it: &&Change| {
+                    !reported.lists(it.id) && it.id.incarnation >= reported.watermarks().of(it.id.origin)
+                };
                 delivery.changes = delivery.changes.iter().filter(is_new).cloned().collect();
             }
 
@@ -215,7 +217,7 @@ impl Gateway {
     fn finish_delivery(&mut self, vnode: Vnode) {
         let state = self.vnode(vnode);
         let Some(delivery) = state.deliveries.pop_front() else { return };
-        state.progress.told.join(&delivery.told);
+        state.progress.reported.join(&delivery.reported);
         state.progress.settled = state.progress.settled.max(delivery.settled);
         self.advance_rereads(vnode, &delivery);
         let has_lost_rows = self.drop_lost_ids(vnode, &delivery);
@@ -241,7 +243,7 @@ impl Gateway {
         let Some(state) = self.vnodes.get_mut(&vnode) else { return false };
         let Some(shortfall) = state.inventory.count(delivery, &self.outlook.route(vnode).nodes) else { return false };
 
-        state.progress.told = shortfall.held;
+        state.progress.reported = shortfall.held;
         shortfall.needs_reset && !state.progress.is_due()
     }
 }

@@ -4,7 +4,7 @@
 //! precedes every note that matters, and the cursor needs no further state.
 
 use trefoil_model::change_log::first_note;
-use trefoil_model::{MutationName, Stamp, Vnode};
+use trefoil_model::{MutationId, Stamp, Vnode};
 
 use super::{Delivery, Gateway};
 
@@ -37,7 +37,7 @@ impl Gateway {
         if delivery.is_complete {
             state.unread_notes.remove(&delivery.replica);
         } else if let Some(last) = delivery.changes.last().filter(|last| last.id.origin == next.origin) {
-            *next = MutationName { sequence: last.id.sequence.saturating_add(1), ..last.id };
+            *next = MutationId { sequence: last.id.sequence.saturating_add(1), ..last.id };
         }
 
         if state.unread_notes.is_empty() {

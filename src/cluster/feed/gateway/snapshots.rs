@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil_model::{Instant, NodeId, Stamp, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::schedule::Step;
 use super::{Action, Gateway, Inventory, Now, PullTicket, ReadTicket, Work};
@@ -117,9 +117,9 @@ impl Gateway {
         let state = self.vnode(vnode);
 
         // The remaining pages may miss the writes that this replica lacks, so these must come as changes.
-        let lacking = set.told.lacks(&state.in_snapshot);
-        for told in [&mut state.progress.told, &mut state.in_snapshot] {
-            *told = Told::new(told.set().difference(&lacking), told.floors().clone());
+        let lacking = set.reported.lacks(&state.in_snapshot);
+        for reported in [&mut state.progress.reported, &mut state.in_snapshot] {
+            *reported = ReportedState::new(reported.set().difference(&lacking), reported.watermarks().clone());
         }
         if !lacking.is_empty() {
             state.complete = Stamp(0);
@@ -135,7 +135,7 @@ impl Gateway {
 
     fn set_position(&mut self, vnode: Vnode, set: VnodeChanges, began: Stamp) -> Option<ResetReason> {
         let progress = &mut self.vnode(vnode).progress;
-        progress.told = set.told;
+        progress.reported = set.reported;
         progress.through = began;
         progress.settled = progress.settled.max(set.reconciled);
 
@@ -156,7 +156,7 @@ impl Gateway {
         let state = self.vnode(vnode);
         let Stage::Due { reason } = state.progress.stage else { return None };
         state.progress.stage = Stage::Scanning { position: Bytes::new() };
-        state.in_snapshot = state.progress.told.clone();
+        state.in_snapshot = state.progress.reported.clone();
         state.inventory = Inventory::default();
 
         self.notices.completed.remove(&vnode);
@@ -188,7 +188,7 @@ impl Gateway {
     fn stop_scanning(&mut self, vnode: Vnode) {
         let state = self.vnode(vnode);
         state.progress.stage = Stage::Following;
-        state.in_snapshot = Told::default();
+        state.in_snapshot = ReportedState::default();
         self.snapshots.remove(vnode);
     }
 }

@@ -9,12 +9,12 @@ use trefoil_meta::metadata::Epoch;
 use trefoil_model::change_log::{self, MARGIN_S, PART_BYTES, PartKey};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Cell, CellKind, ClusteringKey, ColumnId, Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Row, Stamp,
+    Cell, CellKind, ClusteringKey, ColumnId, Identity, Instant, KeyspaceId, Mutation, MutationId, NodeId, Row, Stamp,
     Table, TableId, TableOptions, Timestamp, Vnode, VnodeBits,
 };
 use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::{Floors, Reconciled, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 use trefoil_storage::received::{ReceivedSet, Slice};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
@@ -59,8 +59,8 @@ fn specs() -> [TableSpec; 3] {
     })
 }
 
-fn id(origin: u32, incarnation: u64, sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(origin), incarnation, sequence }
+fn id(origin: u32, incarnation: u64, sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(origin), incarnation, sequence }
 }
 
 fn record(table: TableId, vnode: usize, kind: RecordKind, stamp: i64, bytes: usize) -> CheckedRecord {
@@ -73,8 +73,9 @@ fn record(table: TableId, vnode: usize, kind: RecordKind, stamp: i64, bytes: usi
     CheckedRecord::encode(kind, KEYSPACE, Stamp(stamp), &mutation)
 }
 
-fn request(vnodes: &[u32], told: &Told, bytes_max: u64) -> Pull {
-    let vnode = |vnode: &u32| VnodePull { vnode: Vnode(*vnode), placement: 1, told: told.clone(), settled: Stamp(0) };
+fn request(vnodes: &[u32], reported: &ReportedState, bytes_max: u64) -> Pull {
+    let vnode =
+        |vnode: &u32| VnodePull { vnode: Vnode(*vnode), placement: 1, reported: reported.clone(), settled: Stamp(0) };
     let vnodes = vnodes.iter().map(vnode).collect();
     Pull {
         epoch: Epoch::default(),
@@ -128,7 +129,7 @@ impl Replica {
         assert!(self.store.insert_all(records, &ends).is_empty());
     }
 
-    fn write(&self, id: MutationName, stamp: i64) {
+    fn write(&self, id: MutationId, stamp: i64) {
         self.insert(&[record(TABLE, 0, RecordKind::Named(id), stamp, 1_000)]);
     }
 
@@ -142,14 +143,14 @@ impl Replica {
     }
 
     /// Pulls the first vnode, and advances `told`.
-    fn pull(&self, told: &mut Told, bytes_max: u64) -> VnodeChanges {
-        let found = self.first(&request(&[0], told, bytes_max)).unwrap();
-        told.join(&found.told);
+    fn pull(&self, reported: &mut ReportedState, bytes_max: u64) -> VnodeChanges {
+        let found = self.first(&request(&[0], reported, bytes_max)).unwrap();
+        reported.join(&found.reported);
         found
     }
 
     fn all(&self) -> Vec<i64> {
-        stamps(&self.pull(&mut Told::default(), u64::MAX))
+        stamps(&self.pull(&mut ReportedState::default(), u64::MAX))
     }
 }
 
@@ -165,16 +166,16 @@ fn unsynced_writes_arrive_once_and_a_late_one_follows() {
         record(TABLE, 0, RecordKind::Named(id(2, 5, 1)), 15, 1),
     ]);
 
-    let mut told = Told::default();
-    let found = replica.pull(&mut told, u64::MAX);
-    assert_eq!((stamps(&found), found.rest, told.set().count()), (vec![10, 15, 40], Rest::Nothing, 4));
-    assert!(replica.pull(&mut told, u64::MAX).changes.is_empty());
+    let mut reported = ReportedState::default();
+    let found = replica.pull(&mut reported, u64::MAX);
+    assert_eq!((stamps(&found), found.rest, reported.set().count()), (vec![10, 15, 40], Rest::Nothing, 4));
+    assert!(replica.pull(&mut reported, u64::MAX).changes.is_empty());
 
     replica.store.flush(None).unwrap();
     replica.write(id(1, 5, 3), 30);
     replica.store.flush(None).unwrap();
     replica.write(id(1, 5, 5), 50);
-    assert_eq!(stamps(&replica.pull(&mut told, u64::MAX)), [30, 50]);
+    assert_eq!(stamps(&replica.pull(&mut reported, u64::MAX)), [30, 50]);
 }
 
 #[test]
@@ -186,14 +187,14 @@ fn notes_follow_the_changes_on_request_and_stay_out_of_the_cursor() {
     replica.insert(&[record(TABLE, 0, repair, 25, 1_000), record(OTHER, 0, repair, 26, 1)]);
     replica.write(id(1, 5, 1), 40);
 
-    let from = |stamp, told: &Told, bytes_max| {
+    let from = |stamp, reported: &ReportedState, bytes_max| {
         let notes = [(Vnode(0), change_log::first_note(Stamp(stamp)))].into();
-        replica.first(&Pull { notes, ..request(&[0], told, bytes_max) }).unwrap()
+        replica.first(&Pull { notes, ..request(&[0], reported, bytes_max) }).unwrap()
     };
-    let all = from(20, &Told::default(), u64::MAX);
-    assert_eq!((stamps(&all), all.rest, all.told.set().count()), (vec![40, 20, 25, 30], Rest::Nothing, 1));
+    let all = from(20, &ReportedState::default(), u64::MAX);
+    assert_eq!((stamps(&all), all.rest, all.reported.set().count()), (vec![40, 20, 25, 30], Rest::Nothing, 1));
 
-    let first = from(20, &all.told, 1);
+    let first = from(20, &all.reported, 1);
     assert_eq!((stamps(&first), first.rest), (vec![20], Rest::From { stamp: Stamp(25) }));
     assert_eq!(replica.all(), [40]);
 }
@@ -212,14 +213,16 @@ fn a_late_change_in_a_memtable_hides_no_later_one_in_a_file() {
 #[test]
 fn pulls_resume_wherever_incarnations_are_forgotten() {
     let ids = [id(1, 5, 1), id(2, 5, 1), id(1, 5, 3), id(1, 6, 1), id(1, 6, 2), id(2, 5, 2), id(1, 7, 1), id(1, 7, 2)];
-    let mut floors = Floors::default();
-    floors.raise(NodeId(1), 7);
-    let mut with_range = floors.clone();
-    floors.raise(NodeId(2), u64::MAX);
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(1), 7);
+    let mut with_range = watermarks.clone();
+    watermarks.raise(NodeId(2), u64::MAX);
     with_range.retire((2, 4));
 
-    for (floors, forgotten_at) in [floors, with_range].iter().flat_map(|floors| (1..=7).map(move |at| (floors, at))) {
-        let settled = [(SLICE, Reconciled { through: Stamp(6), floors: floors.clone() })];
+    for (watermarks, forgotten_at) in
+        [watermarks, with_range].iter().flat_map(|watermarks| (1..=7).map(move |at| (watermarks, at)))
+    {
+        let settled = [(SLICE, Reconciled { through: Stamp(6), watermarks: watermarks.clone() })];
         let replica = Replica::new();
         for (id, stamp) in ids.into_iter().zip(1_i64..) {
             replica.write(id, stamp);
@@ -231,16 +234,16 @@ fn pulls_resume_wherever_incarnations_are_forgotten() {
         replica.exchange.lock().own_changed(SLICE, &replica.store.received_of(SLICE), Instant(0));
         replica.store.replication_state().save_reconciled(&settled).unwrap();
 
-        let mut told = Told::default();
+        let mut reported = ReportedState::default();
         for stamp in 1..=8 {
             if stamp == forgotten_at {
                 replica.exchange.lock().saved(&settled, Instant(0));
             }
-            let found = replica.pull(&mut told, 1);
+            let found = replica.pull(&mut reported, 1);
             let rest = if stamp == 8 { Rest::Nothing } else { Rest::From { stamp: Stamp(stamp + 1) } };
             assert_eq!((stamps(&found), found.rest), (vec![stamp], rest), "forgotten at {forgotten_at}");
         }
-        assert_eq!(told, Told::new(replica.store.received_of(SLICE), settled[0].1.floors.clone()));
+        assert_eq!(reported, ReportedState::new(replica.store.received_of(SLICE), settled[0].1.watermarks.clone()));
     }
 }
 
@@ -272,10 +275,10 @@ fn a_large_mutation_is_joined_and_fills_the_answer() {
     replica.insert(&[large, record(TABLE, 1, RecordKind::Named(id(1, 5, 1)), 11, 1)]);
 
     for _ in 0..2 {
-        let pulled = replica.answer(&request(&[0, 1], &Told::default(), 1_000)).unwrap();
+        let pulled = replica.answer(&request(&[0, 1], &ReportedState::default(), 1_000)).unwrap();
         let found: Vec<VnodeChanges> = pulled.vnodes.into_iter().map(|(_, found)| found.unwrap()).collect();
         assert_eq!((&found[0].changes, found[0].rest), (&expected, Rest::Nothing));
-        assert_eq!((&found[1].told, found[1].rest), (&Told::default(), Rest::Unread));
+        assert_eq!((&found[1].reported, found[1].rest), (&ReportedState::default(), Rest::Unread));
         replica.store.flush(None).unwrap();
     }
 }
@@ -283,7 +286,8 @@ fn a_large_mutation_is_joined_and_fills_the_answer() {
 #[test]
 fn a_poll_lists_only_the_vnodes_with_writes_or_adoptions() {
     let replica = Replica::new();
-    let poll = |since: Option<Mark>| replica.answer(&Pull { since, ..request(&[], &Told::default(), 1) }).unwrap();
+    let poll =
+        |since: Option<Mark>| replica.answer(&Pull { since, ..request(&[], &ReportedState::default(), 1) }).unwrap();
     let start = poll(None);
     assert_eq!(start.changed, None);
 
@@ -305,11 +309,11 @@ fn a_poll_lists_only_the_vnodes_with_writes_or_adoptions() {
 #[test]
 fn a_replica_that_does_not_count_refuses() {
     let replica = Replica::new();
-    let pull = request(&[0], &Told::default(), 1);
+    let pull = request(&[0], &ReportedState::default(), 1);
     let ahead = Pull { epoch: Epoch { generation: 0, index: 1 }, ..pull.clone() };
     assert!(replica.answer(&ahead).unwrap_err().contains("metadata"));
     assert!(replica.answer(&Pull { log: TABLE, ..pull.clone() }).is_err());
-    assert_eq!(replica.first(&request(&[2], &Told::default(), 1)).unwrap_err(), "it does not hold the vnode");
+    assert_eq!(replica.first(&request(&[2], &ReportedState::default(), 1)).unwrap_err(), "it does not hold the vnode");
 
     assert!(replica.first(&pull).is_ok());
     replica.store.ownership().withdraw(&BTreeMap::from([(SLICE, 1)])).unwrap();
@@ -328,14 +332,14 @@ fn an_ended_log_is_removed_and_a_new_one_starts_after_the_sets() {
     replica.store.table_lifecycle().set_tables(&specs()[..2]).unwrap();
     replica.store.table_lifecycle().let_go(0).unwrap();
 
-    let sets = Pull { sets_only: true, ..request(&[0], &Told::default(), 1) };
+    let sets = Pull { sets_only: true, ..request(&[0], &ReportedState::default(), 1) };
     assert_eq!(replica.answer(&sets).unwrap_err(), "the change stream has ended there");
     assert_eq!((replica.store.status().sstables, replica.store.status().snapshots), (1, 0));
 
     replica.write(id(1, 5, 2), 20);
     replica.store.table_lifecycle().set_tables(&specs()).unwrap();
     let found = replica.first(&sets).unwrap();
-    assert_eq!((found.changes.len(), found.told.set().count()), (0, 2));
+    assert_eq!((found.changes.len(), found.reported.set().count()), (0, 2));
 
     replica.write(id(1, 5, 3), 30);
     assert_eq!(replica.all(), [30]);
@@ -353,7 +357,7 @@ fn files_and_memtables_expire_without_any_watermark() {
     replica.store.flush(None).unwrap();
     replica.write(id(1, 5, 2), 1_000 * SECOND);
 
-    let mut settled = request(&[0], &Told::default(), u64::MAX);
+    let mut settled = request(&[0], &ReportedState::default(), u64::MAX);
     settled.vnodes[0].settled = Stamp(SECOND);
     assert_eq!(stamps(&replica.first(&settled).unwrap()), [1_000 * SECOND], "the settled file is skipped");
 
@@ -370,8 +374,8 @@ fn a_fill_compares_only_the_changes_above_its_watermark() {
     replica.write(id(1, 5, 1), 10);
     replica.write(id(1, 5, 2), 30);
 
-    let floors = replica.store.stream_sender().missed_floors(SLICE, Stamp(20), Stamp(100)).unwrap();
-    assert_eq!(floors, BTreeMap::from([(TABLE, Timestamp(i64::MIN)), (log(), Timestamp(20))]));
+    let watermarks = replica.store.stream_sender().missed_floors(SLICE, Stamp(20), Stamp(100)).unwrap();
+    assert_eq!(watermarks, BTreeMap::from([(TABLE, Timestamp(i64::MIN)), (log(), Timestamp(20))]));
 }
 
 #[test]

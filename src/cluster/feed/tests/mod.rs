@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
-use trefoil_model::{MutationName, NodeId, Stamp, Vnode};
+use trefoil_model::{MutationId, NodeId, Stamp, Vnode};
 use uuid::Uuid;
 
 use super::cursor::{Cursor, ResetReason, View};
@@ -72,12 +72,12 @@ fn a_replica_that_hangs_between_a_pull_and_its_read_is_bypassed() {
 fn a_cursor_does_not_grow_with_the_restarts_of_a_node() {
     let mut model = Model::following(1);
     for incarnation in 1..=20 {
-        model.other_ids.add(MutationName { origin: NodeId(2), incarnation, sequence: 1 });
-        model.floors.raise(NodeId(2), incarnation);
+        model.other_ids.add(MutationId { origin: NodeId(2), incarnation, sequence: 1 });
+        model.watermarks.raise(NodeId(2), incarnation);
         model.run(31_000);
 
         let cursor = Cursor::decode(model.cursor()).unwrap();
-        let listed: Vec<u64> = cursor.vnodes[&Vnode(0)].told.set().runs().map(|run| run.1).collect();
+        let listed: Vec<u64> = cursor.vnodes[&Vnode(0)].reported.set().runs().map(|run| run.1).collect();
         assert_eq!(listed, [incarnation]);
     }
 }
@@ -244,11 +244,11 @@ fn a_snapshot_awaits_the_first_reconciliation_or_is_repeated_whichever_replica_a
 
         model.nodes[2].health = Health::Up;
         model.reconciled = model.now.wall;
-        model.floors.raise(NodeId(2), 1);
+        model.watermarks.raise(NodeId(2), 1);
         model.run(35_000);
 
         // Replicas raise their incarnation watermarks at different times.
-        model.floors = Default::default();
+        model.watermarks = Default::default();
         model.open(&before).unwrap();
         model.run(3_000);
         assert_eq!(model.resets.iter().filter(|(_, reason)| *reason == ResetReason::Gap).count(), 2 * gaps);

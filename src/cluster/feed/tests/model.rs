@@ -7,9 +7,9 @@ use bytes::Bytes;
 use trefoil_meta::metadata::{Epoch, Resets};
 use trefoil_model::catch_up::CatchUp;
 use trefoil_model::change_log::first_note;
-use trefoil_model::{Instant, MutationName, NodeId, Stamp, TableId, Vnode};
+use trefoil_model::{Instant, MutationId, NodeId, Stamp, TableId, Vnode};
 use trefoil_storage::received::ReceivedSet;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use uuid::Uuid;
 
 use crate::feed::cursor::{ResetReason, StreamId, View};
@@ -60,7 +60,7 @@ pub(super) struct Model {
     /// How far the replicas' clocks are ahead of the gateway's.
     pub(super) lead_us: i64,
     /// The incarnation watermarks that the replicas report.
-    pub(super) floors: Floors,
+    pub(super) watermarks: IncarnationWatermarks,
     /// Mutation IDs of other tables, which every replica has in every vnode.
     pub(super) other_ids: ReceivedSet,
     /// The time of each write since the last TRUNCATE.
@@ -83,8 +83,8 @@ pub(super) fn subscription(cursors: &[Bytes]) -> Subscription {
     Subscription { view: View::Rows, cursors, skip_snapshot: false, history_only: false, part: 0, parts: 0 }
 }
 
-fn id(sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(1), incarnation: START_US as u64, sequence }
+fn id(sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(1), incarnation: START_US as u64, sequence }
 }
 
 impl Model {
@@ -113,7 +113,7 @@ impl Model {
             nodes: Default::default(),
             reconciled: Stamp(START_US - 60_000_000),
             lead_us: 0,
-            floors: Floors::default(),
+            watermarks: IncarnationWatermarks::default(),
             other_ids: ReceivedSet::default(),
             written: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
@@ -318,7 +318,7 @@ impl Model {
         let mut rest = Rest::Nothing;
 
         for sequence in self.held(node, asked.vnode) {
-            if !pull.sets_only && !asked.told.lists(id(sequence)) {
+            if !pull.sets_only && !asked.reported.lists(id(sequence)) {
                 let stamp = Stamp(self.written[&(asked.vnode.0, sequence)].0 + self.lead_us);
                 if changes.len() == PULL_CHANGES {
                     rest = Rest::From { stamp };
@@ -331,7 +331,7 @@ impl Model {
 
         let noted = self.nodes[node].notes.iter().filter(|(write, _)| write.0 == asked.vnode.0);
         let mut notes = noted
-            .map(|(write, stamp)| (MutationName { sequence: write.1, ..first_note(*stamp) }, *stamp))
+            .map(|(write, stamp)| (MutationId { sequence: write.1, ..first_note(*stamp) }, *stamp))
             .filter(|(id, _)| pull.notes.get(&asked.vnode).is_some_and(|first| id >= first));
         changes.extend(notes.by_ref().take(PULL_CHANGES).map(|(id, stamp)| Change {
             id,
@@ -341,6 +341,11 @@ impl Model {
         if let Some((_, stamp)) = notes.next().filter(|_| rest == Rest::Nothing) {
             rest = Rest::From { stamp };
         }
-        VnodeChanges { changes, told: Told::new(set, self.floors.clone()), rest, reconciled: self.reconciled }
+        VnodeChanges {
+            changes,
+            reported: ReportedState::new(set, self.watermarks.clone()),
+            rest,
+            reconciled: self.reconciled,
+        }
     }
 }

@@ -5,8 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    Deletion, Error, Identity, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp,
-    Vnode,
+    Deletion, Error, Identity, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp, TableId, Timestamp, Vnode,
 };
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
@@ -23,7 +22,7 @@ fn hint(number: u64) -> Hint {
     let key = PartitionKey::from_bytes(Bytes::copy_from_slice(&number.to_be_bytes()));
     let mut mutation = Mutation::new(TableId(Uuid::nil()), key);
     mutation.deletion = Some(Deletion { timestamp: Timestamp(1), ldt_s: 1 });
-    let name = MutationName { origin: NodeId(3), incarnation: 1, sequence: number + 1 };
+    let name = MutationId { origin: NodeId(3), incarnation: 1, sequence: number + 1 };
     let record = CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), Stamp(1), &mutation);
     let vnode = OWNER.vnode_bits.vnode(record.token());
     Hint { written_at_us: 5, keyspace: KeyspaceId(1), vnode, record: record.bytes().clone() }
@@ -68,11 +67,11 @@ fn every_damaged_byte_is_found_in_its_file() {
     for (path, bytes) in &whole {
         for (_, what, damaged) in damages(bytes) {
             let HintsReport { findings, notes, .. } = report(&with(&whole, path, &damaged));
-            let told: Vec<String> = findings.iter().map(Error::to_string).chain(notes).collect();
-            let is_named = told.len() == 1 && told[0].contains(path.to_str().unwrap());
-            assert!(is_named, "{}, {what}: {told:?}", path.display());
+            let reported: Vec<String> = findings.iter().map(Error::to_string).chain(notes).collect();
+            let is_named = reported.len() == 1 && reported[0].contains(path.to_str().unwrap());
+            assert!(is_named, "{}, {what}: {reported:?}", path.display());
             // A loss of power may tear this one.
-            assert_eq!(findings.is_empty(), path.ends_with("durable"), "{}, {what}: {told:?}", path.display());
+            assert_eq!(findings.is_empty(), path.ends_with("durable"), "{}, {what}: {reported:?}", path.display());
         }
     }
 }

@@ -13,7 +13,7 @@ const LIMITS: Limits = Limits {
     kept_us: 1_000_000,
     pause_min_us: 100,
     pause_max_us: 1_000,
-    rest_max_us: 400,
+    throttle_max_us: 400,
 };
 
 /// A log of hints of one size, each 100 bytes behind the one before.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Timestamp};
+use trefoil_model::{Deletion, KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp, TableId, Timestamp};
 use trefoil_storage::received::exchange::Whereabouts::{Elsewhere, Nowhere, There};
 use uuid::Uuid;
 
@@ -13,7 +13,7 @@ fn record(timestamp_s: i64) -> CheckedRecord {
     let key = PartitionKey::from_bytes(Bytes::from_static(b"p"));
     let mut mutation = Mutation::new(TableId(Uuid::nil()), key);
     mutation.deletion = Some(Deletion { timestamp: Timestamp(timestamp_s * 1_000_000), ldt_s: 1 });
-    let name = MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 };
+    let name = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };
     CheckedRecord::encode(RecordKind::Named(name), KeyspaceId(1), Stamp(timestamp_s * 1_000_000), &mutation)
 }
 

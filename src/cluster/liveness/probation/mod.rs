@@ -117,7 +117,7 @@ impl Probation {
     }
 
     /// Records a handshake. A new process starts without faults.
-    pub fn greeted(&mut self, node: NodeId, incarnation: u64, now: Instant) {
+    pub fn record_handshake(&mut self, node: NodeId, incarnation: u64, now: Instant) {
         let evidence = self.nodes.entry(node).or_default();
         if evidence.incarnation != incarnation {
             *evidence = Evidence { incarnation, met_at: Some(now), ..Evidence::default() };

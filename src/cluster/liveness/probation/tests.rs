@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use proptest::prelude::*;
-use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{CreateKeyspace, VnodeBits};
 
@@ -38,13 +38,13 @@ impl Cluster {
             client_address: format!("n{at}:2"),
         };
         let (members, vnode_bits) = ((0..count).map(member).collect(), VnodeBits::new(4).unwrap());
-        let birth = Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits, members };
-        let state = birth_at(&birth, Level::NEWEST).unwrap();
+        let bootstrap = BootstrapRecord { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits, members };
+        let state = initial_state(&bootstrap, Level::NEWEST).unwrap();
 
         let node = |id: u32| {
             let mut probation = Probation::new(NodeId(id));
             probation.follow(&state);
-            (1..=count).for_each(|peer| probation.greeted(NodeId(peer), 1, Instant(0)));
+            (1..=count).for_each(|peer| probation.record_handshake(NodeId(peer), 1, Instant(0)));
             let (succession, condition, verdict, took_over) = Default::default();
             Node { probation, succession, condition, verdict, candidacy: Candidacy::Normal, took_over }
         };
@@ -130,7 +130,7 @@ fn reconnects_are_faults_and_a_restart_is_none() {
         let now = cluster.now;
         let probation = &mut cluster.node(1).probation;
         probation.lost(NodeId(3), 1);
-        probation.greeted(NodeId(3), incarnation, now);
+        probation.record_handshake(NodeId(3), incarnation, now);
         format!("{} {}", probation.reconnects(NodeId(3)), cluster.after(1))
     });
     assert_eq!(verdicts, ["1 ||", "2 3||", "0 ||"]);

@@ -86,7 +86,7 @@ impl Standing {
             is_intact: exchange.is_whole(slice),
             reconciled: exchange.reconciled(slice).max(purged),
             purged,
-            is_behind: !exchange.holes(slice).is_empty(),
+            is_behind: !exchange.missing_mutations(slice).is_empty(),
         }
     }
 }

@@ -117,7 +117,7 @@ impl Found {
         let at = at.detached();
         let is_short = at.key_bytes() <= Conflict::KEY_BYTES_MAX;
         let is_rebuilt =
-            state.schema().table(unit.table).is_some_and(|table| !state.names_tell((table.keyspace, unit.vnode)));
+            state.schema().table(unit.table).is_some_and(|table| !state.ids_imply_data((table.keyspace, unit.vnode)));
 
         for mut tie in ties.into_iter().take(Conflicts::MAX - self.0.len()) {
             let column = state.schema().table(unit.table).and_then(|table| table.column_by_id(tie.column));

@@ -20,7 +20,7 @@ fn slice(vnode: u32) -> Slice {
 fn ids(sequences: impl IntoIterator<Item = u64>) -> ReceivedSet {
     let mut ids = ReceivedSet::default();
     for sequence in sequences {
-        ids.add(MutationName { origin: NodeId(1), incarnation: 1, sequence });
+        ids.add(MutationId { origin: NodeId(1), incarnation: 1, sequence });
     }
     ids
 }

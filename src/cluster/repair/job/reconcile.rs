@@ -13,7 +13,7 @@ use trefoil_meta::metadata::{ClusterState, RepairCounts, RepairJob};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::{Instant, KeyspaceId, NodeId, TableId};
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::{Floors, Told};
+use trefoil_storage::received::reported_state::{IncarnationWatermarks, ReportedState};
 use trefoil_storage::received::{ReceivedSet, Slice};
 
 use super::tally::Tally;
@@ -32,7 +32,7 @@ const BACKDATED: &str = "the replicas have not been merged since backdated write
 struct Unconfirmed {
     slice: Slice,
     placement: u64,
-    held: Told,
+    held: ReportedState,
     /// The replicas that are not known to have `held`.
     replicas: Vec<NodeId>,
 }
@@ -60,7 +60,7 @@ impl Confirmation {
                 unconfirmed.extend(vnodes.iter().map(|vnode| Unconfirmed {
                     slice: (keyspace.id, vnode),
                     placement: state.ring().placement(vnode),
-                    held: Told::new(received((keyspace.id, vnode)), Floors::default()),
+                    held: ReportedState::new(received((keyspace.id, vnode)), IncarnationWatermarks::default()),
                     replicas: replicas.clone(),
                 }));
             }
@@ -164,7 +164,8 @@ impl Reconcile {
 
         for (keyspace, _) in plan::keyspaces(view.state, job) {
             let all = plan::all_vnodes(view.state);
-            let rebuilt: VnodeSet = all.iter().filter(|vnode| !view.state.names_tell((keyspace.id, *vnode))).collect();
+            let rebuilt: VnodeSet =
+                all.iter().filter(|vnode| !view.state.ids_imply_data((keyspace.id, *vnode))).collect();
             for (replicas, vnodes) in plan::replica_sets(view.state, job, keyspace) {
                 if replicas.is_empty() {
                     self.elsewhere.insert(keyspace.id, vnodes.clone());

@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use trefoil_meta::metadata::{Applied, Birth, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{Applied, BootstrapRecord, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
-    AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, InertValue, Instant, MutationName, TableId,
+    AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, InertValue, Instant, MutationId, TableId,
     TableOptions, Type, Vnode, VnodeBits,
 };
 use uuid::Uuid;
@@ -34,7 +34,8 @@ fn pending() -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let members = vec![member("a"), member("b"), member("c")];
-    let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+    let bootstrap =
+        BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
 
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
     let table = CreateTable {
@@ -45,7 +46,7 @@ fn pending() -> ClusterState {
         if_not_exists: false,
     };
     let entries = [Entry::from(keyspace), Entry::CreateTable { id: TableId(Uuid::nil()), table }, keep(60)];
-    entries.iter().fold(birth_at(&birth, Level::NEWEST).unwrap(), |state, entry| after(&state, entry))
+    entries.iter().fold(initial_state(&bootstrap, Level::NEWEST).unwrap(), |state, entry| after(&state, entry))
 }
 
 /// The sets of a node that has the first `count` writes of [`SLICE`].
@@ -53,7 +54,7 @@ fn writes(count: u64) -> impl Fn(Slice) -> ReceivedSet {
     move |slice| {
         let mut set = ReceivedSet::default();
         for sequence in (1..=count).filter(|_| slice == SLICE) {
-            set.add(MutationName { origin: OWN, incarnation: 1, sequence });
+            set.add(MutationId { origin: OWN, incarnation: 1, sequence });
         }
         set
     }

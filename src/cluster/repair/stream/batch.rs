@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_meta::ring::{Replicas, Ring};
 use trefoil_model::{NodeId, Stamp, TableId, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::Limits;
 use super::error::ReplyError;
@@ -35,7 +35,7 @@ pub(super) struct Ready {
     /// The intact sources with their incarnations, best first.
     pub(super) sources: Vec<(NodeId, u64)>,
     /// The IDs to adopt besides those of the source whose blocks are copied.
-    pub(super) told: Told,
+    pub(super) reported: ReportedState,
     pub(super) purged: Stamp,
     pub(super) known_through: Stamp,
     /// The closed timestamp that this node must reach first.
@@ -80,7 +80,9 @@ impl Survey {
         let zone = |node: NodeId| ring.node(node).map(|node| &node.zone);
         let rank = |node: &NodeId| {
             let held = statuses.get(node).into_iter().flatten().flat_map(|status| status.vnodes.values());
-            let ids = held.flat_map(|held| &held.told).fold(0, |sum, told| told.set().count().saturating_add(sum));
+            let ids = held
+                .flat_map(|held| &held.reported)
+                .fold(0, |sum, reported| reported.set().count().saturating_add(sum));
             (zone(*node) != zone(own), ring.region_of(*node) != ring.region_of(own), Reverse(ids))
         };
 
@@ -108,7 +110,7 @@ impl Survey {
 
         let sources = match role {
             Role::Learner => Sources::at_least(1, &replicas, reconciled, found)
-                .map(|(sources, _)| Sources { told: Told::default(), purged: Stamp::default(), ..sources })
+                .map(|(sources, _)| Sources { reported: ReportedState::default(), purged: Stamp::default(), ..sources })
                 .map_err(|obstacle| Setback::Error(obstacle.to_string())),
             Role::Heir if found.is_empty() => match demand {
                 Demand::WhatIsLeft => Ok(Sources::none(reconciled)),
@@ -118,7 +120,7 @@ impl Survey {
                 Sources::to_rebuild(&replicas, demand, reconciled, found).map_err(Setback::Sources)
             }
         };
-        let Sources { nodes, told, known_through, purged } = sources?;
+        let Sources { nodes, reported, known_through, purged } = sources?;
 
         let intact = self.ranked.iter().filter(|node| nodes.contains(node));
         let statuses: Vec<_> = intact.filter_map(|node| Some((*node, self.status(*node).ok()?))).collect();
@@ -132,7 +134,7 @@ impl Survey {
             role,
             replicas,
             sources: statuses.iter().map(|(node, status)| (*node, status.incarnation)).collect(),
-            told,
+            reported,
             purged,
             known_through,
             closed: closed.unwrap_or_default(),
@@ -151,7 +153,7 @@ impl Survey {
         let held = self.status(node)?.vnodes.get(&vnode).ok_or(ReplyError::VnodeOmitted)?.clone();
         let reconciled = held.reconciled;
         let purged = held.purged;
-        Ok(Found { placement: held.placement, told: held.told, known_through: reconciled, reconciled, purged })
+        Ok(Found { placement: held.placement, reported: held.reported, known_through: reconciled, reconciled, purged })
     }
 }
 

@@ -131,12 +131,12 @@ impl Fill {
 
     /// Like [`Fill::step`], with a typed error.
     pub fn advance(&mut self, local: &Local<'_>, answer: Bytes) -> Result<FillAction, FillError> {
-        let Standing { placement, floors, reconciled, purged, .. } = (local.standing)(self.slice);
+        let Standing { placement, watermarks, reconciled, purged, .. } = (local.standing)(self.slice);
         if matches!(self.stage, Stage::Start) {
             // The source's watermark would not do: after an undetected rollback, this node lacks mutations below it.
             (self.placement, self.watermark) = (placement, reconciled.max(purged));
         }
-        if floors.is_none() || placement != self.placement {
+        if watermarks.is_none() || placement != self.placement {
             return Err(FillError::Changed);
         }
 
@@ -147,8 +147,8 @@ impl Fill {
             }
             Stage::Surveying => {
                 self.survey = self.read(answer)?;
-                let floors = self.survey.tables.values().map(|filter| Timestamp(filter.floor_us));
-                self.floor = floors.fold(self.floor, Timestamp::min);
+                let watermarks = self.survey.tables.values().map(|filter| Timestamp(filter.floor_us));
+                self.floor = watermarks.fold(self.floor, Timestamp::min);
                 Ok(FillAction::AwaitMetadata(self.survey.epoch))
             }
             Stage::NextChunk => self.next_chunk(local),
@@ -169,7 +169,7 @@ impl Fill {
             self.move_to(None);
         }
         let Some((&table, &filter)) = self.survey.tables.first_key_value() else {
-            local.store.replication_state().adopt_from_floor(self.slice, self.survey.told.set(), self.floor)?;
+            local.store.replication_state().adopt_from_floor(self.slice, self.survey.reported.set(), self.floor)?;
             return Ok(FillAction::Done);
         };
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{COMMIT_WINDOW_US, Stamp, TableId, Timestamp, Vnode};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 
 use super::Fill;
 use super::error::Refusal;
@@ -21,8 +21,8 @@ impl Source<'_> {
         let local = self.local;
         let slice = (self.keyspace, vnode);
         let incarnation = (local.standing)(slice).incarnation;
-        let floors = self.intact(vnode, placement, incarnation)?.floors.unwrap_or_default();
-        let told = Told::new(local.store.received_of(slice), floors);
+        let watermarks = self.intact(vnode, placement, incarnation)?.watermarks.unwrap_or_default();
+        let reported = ReportedState::new(local.store.received_of(slice), watermarks);
 
         let started = Stamp(i64::try_from(incarnation).unwrap_or(i64::MAX));
         let tables = local.store.stream_sender().missed_floors(slice, watermark, started)?;
@@ -36,7 +36,7 @@ impl Source<'_> {
                 .filter(|_| !local.store.purge_rules().awaits_commits(slice.0, table));
             (table, Filter { floor_us: floor.0, purgeable_us, now_s: local.wall.seconds() })
         };
-        Ok(Survey { epoch: state.epoch(), incarnation, told, tables: tables.into_iter().map(filter).collect() })
+        Ok(Survey { epoch: state.epoch(), incarnation, reported, tables: tables.into_iter().map(filter).collect() })
     }
 
     pub(super) fn measure(&self, chunk: Chunk, watermark: Stamp) -> Result<Measure, Refusal> {

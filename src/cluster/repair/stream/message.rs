@@ -12,7 +12,7 @@ use trefoil_model::{
     Bound, KeyspaceId, Mutation, NodeId, PagePosition, PartitionKey, Result, Stamp, TableId, Vnode, wire_as, wire_enum,
     wire_struct,
 };
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::store::StreamedFile;
 
 use super::sketch::{Summary, Tally};
@@ -86,7 +86,7 @@ pub(super) struct Status {
 pub(super) struct Held {
     pub(super) placement: u64,
     /// The source's mutation IDs of the vnode; `None` while the vnode awaits a rebuild.
-    pub(super) told: Option<Told>,
+    pub(super) reported: Option<ReportedState>,
     pub(super) reconciled: Stamp,
     pub(super) purged: Stamp,
     /// The vnode's approximate size in SSTables, in bytes.
@@ -118,7 +118,7 @@ pub(super) struct Offer {
     /// Metadata of this epoch have every table and column of the files and IDs.
     pub(super) epoch: Epoch,
     /// The IDs from before the files were pinned, and the purge watermark from after that.
-    pub(super) vnodes: BTreeMap<Vnode, (Told, Stamp)>,
+    pub(super) vnodes: BTreeMap<Vnode, (ReportedState, Stamp)>,
     /// The number of purge suspensions of each table, after the files were pinned.
     pub(super) suspensions: BTreeMap<TableId, u32>,
     pub(super) files: Vec<StreamedFile>,
@@ -130,7 +130,7 @@ pub(super) struct Survey {
     /// Metadata of this epoch have every table that the IDs refer to.
     pub(super) epoch: Epoch,
     pub(super) incarnation: u64,
-    pub(super) told: Told,
+    pub(super) reported: ReportedState,
     /// The tables in which the receiver may lack something.
     pub(super) tables: BTreeMap<TableId, Filter>,
 }
@@ -217,14 +217,14 @@ wire_enum!(Question {
 });
 wire_struct!(Scope { table, vnode, placement, incarnation, suspensions });
 wire_struct!(Status { epoch, incarnation, closed, vnodes });
-wire_struct!(Held { placement, told, reconciled, purged, bytes });
+wire_struct!(Held { placement, reported, reconciled, purged, bytes });
 wire_enum!(PageReply {
     0 => Dropped {},
     1 => Digest { digest, end, bytes, static_bytes },
     2 => Page { entries, end },
 });
 wire_struct!(Offer { session, epoch, vnodes, suspensions, files });
-wire_struct!(Survey { epoch, incarnation, told, tables });
+wire_struct!(Survey { epoch, incarnation, reported, tables });
 wire_struct!(Filter { floor_us, purgeable_us, now_s });
 wire_struct!(Position { partition, bound });
 wire_struct!(Chunk { scope, filter, from, to, limit_bytes });

@@ -35,7 +35,7 @@ use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Instant, KeyspaceId, NodeId, Result, Stamp, Vnode};
 use trefoil_storage::received::Slice;
 use trefoil_storage::received::exchange::Exchange;
-use trefoil_storage::received::told::Floors;
+use trefoil_storage::received::reported_state::IncarnationWatermarks;
 use trefoil_storage::store::{Adoption, Refill, Store};
 use uuid::Uuid;
 
@@ -85,7 +85,7 @@ pub struct Standing {
     incarnation: u64,
     placement: u64,
     /// `None` while the vnode awaits a rebuild.
-    floors: Option<Floors>,
+    watermarks: Option<IncarnationWatermarks>,
     /// Whether the node lacks mutations that its peers had when it started.
     is_catching_up: bool,
     reconciled: Stamp,
@@ -99,7 +99,7 @@ impl Standing {
         Standing {
             incarnation: exchange.incarnation(),
             placement: exchange.placement(slice).unwrap_or(0),
-            floors: exchange.is_intact(slice).then(|| exchange.floors(slice)),
+            watermarks: exchange.is_intact(slice).then(|| exchange.watermarks(slice)),
             is_catching_up: !exchange.may_answer(slice),
             reconciled: exchange.reconciled(slice),
             purged: exchange.purged(slice),

@@ -450,9 +450,9 @@ impl Receiver {
 
     fn commit(&self, batch: &Batch, Pull { offer, refill, bytes, .. }: Pull) -> Action {
         let adoption = |ready: &Ready| {
-            let (mut told, purged) = offer.vnodes[&ready.vnode].clone();
-            told.join(&ready.told);
-            Adoption { slice: (self.task.keyspace, ready.vnode), told, purged: purged.max(ready.purged) }
+            let (mut reported, purged) = offer.vnodes[&ready.vnode].clone();
+            reported.join(&ready.reported);
+            Adoption { slice: (self.task.keyspace, ready.vnode), reported, purged: purged.max(ready.purged) }
         };
         let source = batch.source.map(|(node, _)| node);
         let adoptions = batch.vnodes.iter().map(adoption).collect();
@@ -464,7 +464,7 @@ impl Receiver {
         let refill = self.refill(local, batch);
         let adoption = |ready: &Ready| Adoption {
             slice: (self.task.keyspace, ready.vnode),
-            told: ready.told.clone(),
+            reported: ready.reported.clone(),
             purged: ready.purged,
         };
         let adoptions = batch.vnodes.iter().map(adoption).collect();
@@ -480,7 +480,11 @@ fn check_offer(state: &ClusterState, batch: &Batch, source: NodeId, offer: &Offe
     if !batch.vnodes.iter().all(|ready| offer.vnodes.contains_key(&ready.vnode)) {
         return Err(CopyError::OtherVnodesOffered(source));
     }
-    if batch.vnodes.iter().any(|ready| ready.has_ties && !offer.vnodes[&ready.vnode].0.lacks(&ready.told).is_empty()) {
+    if batch
+        .vnodes
+        .iter()
+        .any(|ready| ready.has_ties && !offer.vnodes[&ready.vnode].0.lacks(&ready.reported).is_empty())
+    {
         return Err(CopyError::SourceLacksWrites(source));
     }
 

@@ -24,7 +24,9 @@ pub(super) fn to_discard(
     let through = |ready: &Ready| {
         // After an accepted loss, a read repair here may be the last copy of a write, and it has no ID.
         let has_quorum = task.vnodes[&ready.vnode] == Demand::Quorum;
-        match has_quorum && local.store.replication_state().is_loss_covered((task.keyspace, ready.vnode), &ready.told) {
+        match has_quorum
+            && local.store.replication_state().is_loss_covered((task.keyspace, ready.vnode), &ready.reported)
+        {
             _ if ready.sources.is_empty() => Stamp(i64::MIN),
             true => Stamp(i64::MAX),
             false => ready.known_through,

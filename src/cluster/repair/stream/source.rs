@@ -11,7 +11,7 @@ use trefoil_model::codec::wire::Wire;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{Fragment, Instant, KeyspaceId, NodeId, Page, PageEnd, PagePosition, Stream, Vnode};
 use trefoil_storage::received::Slice;
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::store::{Access, PinnedFile};
 
 use super::error::Refusal;
@@ -142,17 +142,20 @@ impl Source<'_> {
         let bytes = self.local.store.vnode_sizes();
         let held = |vnode: &Vnode| {
             let slice = self.slice(*vnode);
-            let Standing { placement, floors, is_catching_up, reconciled, purged, .. } = (self.local.standing)(slice);
+            let Standing { placement, watermarks, is_catching_up, reconciled, purged, .. } =
+                (self.local.standing)(slice);
             // A learner has only one source. After an undetected rollback, this one may lack reconciled mutations.
-            let floors = floors.filter(|_| !(is_catching_up && (self.local.state)().is_learner(receiver, slice)));
+            let watermarks =
+                watermarks.filter(|_| !(is_catching_up && (self.local.state)().is_learner(receiver, slice)));
             // The IDs are read after the placement version, so they include every mutation that was reconciled without
             // the receiver.
-            let told = floors.map(|floors| Told::new(self.local.store.received_of(self.slice(*vnode)), floors));
+            let reported = watermarks
+                .map(|watermarks| ReportedState::new(self.local.store.received_of(self.slice(*vnode)), watermarks));
             (
                 *vnode,
                 Held {
                     placement,
-                    told,
+                    reported,
                     reconciled,
                     purged,
                     bytes: bytes.get(&self.slice(*vnode)).copied().unwrap_or(0),
@@ -174,16 +177,16 @@ impl Source<'_> {
         let store = self.local.store;
         let mut ids = BTreeMap::new();
         for (vnode, placement) in placements {
-            let floors = self.intact(*vnode, *placement, session.0)?.floors.unwrap_or_default();
-            ids.insert(*vnode, Told::new(store.received_of(self.slice(*vnode)), floors));
+            let watermarks = self.intact(*vnode, *placement, session.0)?.watermarks.unwrap_or_default();
+            ids.insert(*vnode, ReportedState::new(store.received_of(self.slice(*vnode)), watermarks));
         }
 
         let files = store.stream_sender().pin(self.keyspace, &placements.keys().copied().collect(), piece_bytes);
         let files = files.map_err(Refusal::Pin)?;
 
         let mut vnodes = BTreeMap::new();
-        for (vnode, told) in ids {
-            vnodes.insert(vnode, (told, self.intact(vnode, placements[&vnode], session.0)?.purged));
+        for (vnode, reported) in ids {
+            vnodes.insert(vnode, (reported, self.intact(vnode, placements[&vnode], session.0)?.purged));
         }
 
         let state = (self.local.state)();
@@ -260,7 +263,7 @@ impl Source<'_> {
             Err(Refusal::Restarted)
         } else if standing.placement != placement {
             Err(Refusal::OtherPlacement(vnode))
-        } else if standing.floors.is_none() {
+        } else if standing.watermarks.is_none() {
             Err(Refusal::Rebuilding(vnode))
         } else {
             Ok(standing)

@@ -521,7 +521,7 @@ fn conflict_guard(
 ) -> ConflictGuard {
     let bits = view.state.ring().vnode_bits();
     let is_under_undo = alive.any(|node| view.state.loads().is_loading_undo(node, command.table));
-    let has_ids = |vnode: Vnode| !is_under_undo && view.state.names_tell((view.keyspace.id, vnode));
+    let has_ids = |vnode: Vnode| !is_under_undo && view.state.ids_imply_data((view.keyspace.id, vnode));
     let has_all_ids = match &command.target {
         Target::Partition(key) => has_ids(bits.vnode(key.token())),
         Target::Scan(_) => (0..bits.count()).map(Vnode).all(has_ids),

@@ -5,12 +5,12 @@
 use crate::naive::{delete_rows, rows, value};
 use proptest::prelude::{any, prop_assert, proptest};
 use trefoil_model::codec::mutation::encode_mutation;
-use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId};
+use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId};
 
 use super::*;
 
 const NOW: i64 = 1_800_000_000_000_000;
-const NAME: MutationName = MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 };
+const NAME: MutationId = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };
 
 fn record(mutation: &Mutation, stamp: i64, tag: Option<PaxosTag>) -> CheckedRecord {
     let mut encoded = Vec::new();

@@ -324,7 +324,7 @@ mod tests {
 
     use std::sync::Arc;
 
-    use trefoil_meta::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Epoch, Level, Member, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::{
         AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, NodeId, OptionChanges, TableOptions,
@@ -341,7 +341,8 @@ mod tests {
     fn raised() -> TableView {
         let zone = Zone { region: "r".into(), name: "a".into() };
         let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
-        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
+        let bootstrap =
+            BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
         let table = CreateTable {
             keyspace: "ks".into(),
             name: "t".into(),
@@ -356,7 +357,7 @@ mod tests {
             Entry::from(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
             Entry::PurgeRuleConfirmed { node: NodeId(1), epoch: Epoch::default(), at: Stamp(10_000 * SECOND) },
         ];
-        let first = birth_at(&birth, Level::NEWEST).unwrap();
+        let first = initial_state(&bootstrap, Level::NEWEST).unwrap();
         let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
         TableView::of(&Arc::new(state), TABLE).unwrap()
     }

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use trefoil_meta::metadata::{
-    Birth, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
+    BootstrapRecord, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, initial_state,
 };
 use trefoil_meta::ring::{Phase, Zone};
-use trefoil_model::{CreateKeyspace, Identity, MutationName, Vnode, VnodeBits};
+use trefoil_model::{CreateKeyspace, Identity, MutationId, Vnode, VnodeBits};
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::exchange::Arrival;
-use trefoil_storage::received::namer::Namer;
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::id_allocator::MutationIdAllocator;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::store::StoreOptions;
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -32,8 +32,9 @@ fn next(state: &ClusterState, entry: Entry) -> ClusterState {
 fn founded() -> ClusterState {
     let zone = Zone { region: "r".into(), name: "a".into() };
     let members = vec![Member { zone: zone.clone(), peer_address: "a:1".into(), client_address: "a:2".into() }];
-    let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
-    let mut state = birth_at(&birth, Level::RELEASED).unwrap();
+    let bootstrap =
+        BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
+    let mut state = initial_state(&bootstrap, Level::RELEASED).unwrap();
     state.add_node(zone, "b:1".into(), "b:2".into());
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
     next(&state, Entry::from(keyspace))
@@ -88,8 +89,8 @@ impl Node {
     }
 
     fn fill(&mut self) {
-        self.store.ownership().rebuilt(SLICE, &Told::default(), Stamp(0)).unwrap();
-        self.exchange.rebuilt(SLICE, Told::default(), Stamp(0), NOW);
+        self.store.ownership().rebuilt(SLICE, &ReportedState::default(), Stamp(0)).unwrap();
+        self.exchange.rebuilt(SLICE, ReportedState::default(), Stamp(0), NOW);
     }
 
     fn is_filled(&self, state: &ClusterState) -> bool {
@@ -153,8 +154,8 @@ fn a_disk_from_before_or_during_the_copy_counts_as_lost() {
     new.follow(&learn);
     let image = new.store.withdrawn();
     let lost = |old: &mut Node| {
-        let greeted = [(old.id, old.exchange.answer_greeting(NodeId(2), Stamp(0), None))];
-        lost_while_withdrawn(&learn, &image, &greeted, Stamp(1_000))
+        let replied = [(old.id, old.exchange.answer_handshake(NodeId(2), Stamp(0), None))];
+        lost_while_withdrawn(&learn, &image, &replied, Stamp(1_000))
     };
     new.report(100, &mut old);
     assert_eq!(lost(&mut old), BTreeMap::new());
@@ -178,10 +179,10 @@ fn a_report_that_is_ahead_of_the_state_is_kept_and_a_former_holder_is_ignored() 
     old.follow(&joint);
     new.follow(&finished);
     let mut set = ReceivedSet::default();
-    set.add(MutationName { origin: old.id, incarnation: 1, sequence: 1 });
+    set.add(MutationId { origin: old.id, incarnation: 1, sequence: 1 });
     old.exchange.own_changed(SLICE, &set, NOW);
     old.report(200, &mut new);
-    assert_eq!(new.exchange.holes(SLICE), []);
+    assert_eq!(new.exchange.missing_mutations(SLICE), []);
 }
 
 #[test]
@@ -189,13 +190,13 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
     let mut own = Node::new(1);
     own.follow(&founded());
     let mut set = ReceivedSet::default();
-    set.add(MutationName { origin: NodeId(9), incarnation: 5, sequence: 1 });
+    set.add(MutationId { origin: NodeId(9), incarnation: 5, sequence: 1 });
     own.exchange.own_changed(SLICE, &set, NOW);
     own.exchange.retire(NodeId(9), Stamp(100));
     for (closed, floor) in [(99, 0), (100, u64::MAX)] {
         own.exchange.publish(Stamp(closed));
         own.exchange.close(Stamp(closed));
-        assert_eq!(own.exchange.raised()[0].1.floors.of(NodeId(9)), floor);
+        assert_eq!(own.exchange.raised()[0].1.watermarks.of(NodeId(9)), floor);
     }
 }
 
@@ -203,13 +204,13 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
 fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
     let [learn, _, finished] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
-    let (mut namer, mut set) = (Namer::new(old.id, Stamp(1)).unwrap(), ReceivedSet::default());
-    set.add(namer.name(SLICE.0, SLICE.1));
+    let (mut id_allocator, mut set) = (MutationIdAllocator::new(old.id, Stamp(1)).unwrap(), ReceivedSet::default());
+    set.add(id_allocator.name(SLICE.0, SLICE.1));
     old.follow(&learn);
     new.follow(&learn);
     new.fill();
     new.exchange.own_changed(SLICE, &set, NOW);
-    let mut renew = |old: &Node, now| namer.renew(Stamp(now), |slice| old.store.marks().is_foreign(slice));
+    let mut renew = |old: &Node, now| id_allocator.renew(Stamp(now), |slice| old.store.marks().is_foreign(slice));
     assert_eq!(renew(&old, 50), None);
     old.follow(&finished);
     new.follow(&finished);
@@ -217,21 +218,21 @@ fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
     old.exchange.renew(100);
     for (closed, floor) in [(99, 0), (100, 100)] {
         old.report(closed, &mut new);
-        assert_eq!(new.exchange.raised()[0].1.floors.of(old.id), floor);
+        assert_eq!(new.exchange.raised()[0].1.watermarks.of(old.id), floor);
     }
     // If the vnode returns, its IDs are above that watermark.
-    assert_eq!(namer.name(SLICE.0, SLICE.1), MutationName { origin: old.id, incarnation: 100, sequence: 1 });
+    assert_eq!(id_allocator.name(SLICE.0, SLICE.1), MutationId { origin: old.id, incarnation: 100, sequence: 1 });
 }
 
 /// Both nodes in Joint, closed through 100. The new one has reported a mutation that the old one lacks.
-fn joint_with_a_missing_mutation() -> (ClusterState, Node, MutationName) {
+fn joint_with_a_missing_mutation() -> (ClusterState, Node, MutationId) {
     let [learn, joint, _] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
     new.follow(&learn);
     new.fill();
     old.follow(&joint);
     new.follow(&joint);
-    let (name, mut set) = (MutationName { origin: new.id, incarnation: 1, sequence: 1 }, ReceivedSet::default());
+    let (name, mut set) = (MutationId { origin: new.id, incarnation: 1, sequence: 1 }, ReceivedSet::default());
     set.add(name);
     new.exchange.own_changed(SLICE, &set, NOW);
     new.report(100, &mut old);

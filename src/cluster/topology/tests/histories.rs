@@ -197,9 +197,13 @@ fn check_slice(before: &ClusterState, after: &ClusterState, slice: Slice, entry:
     assert!(quorums_intersect(&old_sets, &new_sets), "quorums may be disjoint: {}", context());
     let is_abort = matches!(entry, Entry::Topology(TopologyChange::Abort { .. }));
     let is_return = old.phase == Phase::Joint && (new.phase == Phase::Pending || (is_abort && is_raised));
-    assert!(!is_return || !after.names_tell(slice), "no comparison: {}", context());
+    assert!(!is_return || !after.ids_imply_data(slice), "no comparison: {}", context());
     let is_loss = is_return || matches!(entry, Entry::Withdrawn { .. });
-    assert!(is_loss || after.names_tell(slice) || !before.names_tell(slice), "needless comparison: {}", context());
+    assert!(
+        is_loss || after.ids_imply_data(slice) || !before.ids_imply_data(slice),
+        "needless comparison: {}",
+        context()
+    );
 }
 
 proptest! {

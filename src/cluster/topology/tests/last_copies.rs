@@ -219,7 +219,7 @@ fn commit(world: &mut World, entries: &[Entry]) {
 }
 
 fn await_comparison(world: &World, vnodes: &[Vnode]) -> bool {
-    vnodes.iter().all(|vnode| !world.state.names_tell((ONE, *vnode)))
+    vnodes.iter().all(|vnode| !world.state.ids_imply_data((ONE, *vnode)))
 }
 
 #[test]

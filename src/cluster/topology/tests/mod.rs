@@ -13,7 +13,8 @@ mod spares;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Epoch, Level, Member, Plan, Refusal, TopologyChange, Verdict, Voters, apply, birth_at,
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Plan, Refusal, TopologyChange, Verdict, Voters, apply,
+    initial_state,
 };
 use trefoil_meta::ring::{Factors, NodeState, Phase, Zone};
 use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, Vnode, VnodeBits};
@@ -62,8 +63,8 @@ impl World {
             client_address: format!("n{at}:2"),
         };
         let (members, vnode_bits) = (founders.iter().enumerate().map(member).collect(), VnodeBits::new(4).unwrap());
-        let birth = Birth { cluster: Uuid::from_u128(1), name: "c".into(), vnode_bits, members };
-        let mut state = birth_at(&birth, level).unwrap();
+        let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(1), name: "c".into(), vnode_bits, members };
+        let mut state = initial_state(&bootstrap, level).unwrap();
         for path in spares {
             state.add_node(zone(path), "spare:1".into(), "spare:2".into());
         }

@@ -49,7 +49,7 @@ fn a_doubling_moves_half_and_a_shrink_parks_the_nodes_for_the_next() {
         world.settle();
         assert_eq!(world.state.ring().spares().count(), 3);
     }
-    assert!(world.state.ring().vnodes().all(|vnode| world.state.names_tell((KeyspaceId(1), vnode))));
+    assert!(world.state.ring().vnodes().all(|vnode| world.state.ids_imply_data((KeyspaceId(1), vnode))));
 }
 
 #[test]

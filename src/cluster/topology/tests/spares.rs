@@ -33,7 +33,7 @@ fn a_spare_replaces_a_node_that_most_voters_have_not_heard_for_long_enough() {
     world.step();
     let slice = (KeyspaceId(1), Vnode(0));
     assert_eq!((world.state_of(3), world.state.unfilled_since(NodeId(5), slice)), (NodeState::Down, Some(2)));
-    assert!(!world.state.names_tell(slice) && world.change(TopologyChange::Retire { node: NodeId(3) }).is_err());
+    assert!(!world.state.ids_imply_data(slice) && world.change(TopologyChange::Retire { node: NodeId(3) }).is_err());
     world.create_keyspace("later", &[]).unwrap();
     assert_eq!(world.state.unfilled_since(NodeId(5), (KeyspaceId(2), Vnode(0))), None);
     world.settle();

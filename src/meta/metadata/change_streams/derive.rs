@@ -176,7 +176,7 @@ impl<'a> Step<'a> {
 
         for vnode in &self.replaced {
             let mut slices = keyspaces.iter().map(|keyspace| (*keyspace, *vnode));
-            if slices.any(|slice| self.before.names_tell(slice) && !self.after.names_tell(slice)) {
+            if slices.any(|slice| self.before.ids_imply_data(slice) && !self.after.ids_imply_data(slice)) {
                 count(losses.entry(*vnode).or_default(), true);
             }
         }

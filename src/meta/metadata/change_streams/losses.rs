@@ -114,7 +114,7 @@ impl ChangeStreams {
 pub(super) fn update(before: &ClusterState, after: &mut ClusterState) {
     let old = before.change_streams.followed(before.level);
     let new = after.change_streams.followed(after.level);
-    let is_audited = |slice: &&(KeyspaceId, Vnode)| after.names_tell(**slice);
+    let is_audited = |slice: &&(KeyspaceId, Vnode)| after.ids_imply_data(**slice);
     let audited: Vec<(KeyspaceId, Vnode)> = after.stream_losses.unaudited.keys().filter(is_audited).copied().collect();
     if old == new && audited.is_empty() {
         return;
@@ -127,7 +127,7 @@ pub(super) fn update(before: &ClusterState, after: &mut ClusterState) {
     }
     for keyspace in new.difference(&old) {
         let slices = after.ring.vnodes().map(|vnode| (*keyspace, vnode));
-        losses.unaudited.extend(slices.filter(|slice| !after.names_tell(*slice)).map(|slice| (slice, None)));
+        losses.unaudited.extend(slices.filter(|slice| !after.ids_imply_data(*slice)).map(|slice| (slice, None)));
     }
 
     losses.gaps.retain(|(keyspace, _), _| new.contains(keyspace));

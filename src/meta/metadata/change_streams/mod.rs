@@ -180,7 +180,7 @@ impl ChangeStream {
         // Below level 5, a loss raises `losses` and clears `audited`, so their sum rises only when its audit ends.
         let slice = (self.keyspace, vnode);
         let losses = state.change_streams.losses.get(&vnode).copied().unwrap_or(0);
-        let audited = u64::from(state.level >= Level::FIVE || state.names_tell(slice));
+        let audited = u64::from(state.level >= Level::FIVE || state.ids_imply_data(slice));
 
         // Above any count that a cursor has from entries that a forced recovery discarded.
         let recoveries = u64::from(state.epoch.generation) << 32;

@@ -8,18 +8,18 @@ use trefoil_model::codec::varint::{Reader, put_varint};
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{NodeId, Result};
 
-use crate::metadata::{Birth, ClusterState, Level, Reason, Refusal, Voters, birth_at};
+use crate::metadata::{BootstrapRecord, ClusterState, Level, Reason, Refusal, Voters, initial_state};
 use crate::ring::{NodeState, Ring};
 
 /// The first state of a cluster at the newest level, in which the member `witness` is the witness.
-pub fn birth_with_witness(birth: &Birth, witness: NodeId) -> Result<ClusterState, Refusal> {
-    let state = birth_at(birth, Level::NEWEST)?;
+pub fn bootstrap_with_witness(bootstrap: &BootstrapRecord, witness: NodeId) -> Result<ClusterState, Refusal> {
+    let state = initial_state(bootstrap, Level::NEWEST)?;
     let mut nodes = state.ring.nodes().map(|node| (node.id, node.clone())).collect_map();
     nodes.entry(witness).and_modify(|node| node.state = NodeState::Joining);
 
-    let ring = Ring::at_birth(birth.vnode_bits, nodes).and_then(|ring| ring.with_witness(witness));
+    let ring = Ring::at_bootstrap(bootstrap.vnode_bits, nodes).and_then(|ring| ring.with_witness(witness));
     let refusal = |error: trefoil_model::Error| {
-        Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string())
+        Refusal::new(Reason::BadMembers, format!("cluster {}", bootstrap.name), error.to_string())
     };
     let ring = Arc::new(ring.map_err(refusal)?);
     Ok(ClusterState { voters: Voters::founding(&ring), ring, ..state })

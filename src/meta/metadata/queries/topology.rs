@@ -18,8 +18,8 @@ impl ClusterState {
     ///
     /// After a replica has lost data, this is false until all replicas were found to be identical. Before the loss,
     /// that replica may have passed on data without its mutation ID, and the mutation may now exist nowhere else.
-    pub fn names_tell(&self, slice: (KeyspaceId, Vnode)) -> bool {
-        self.topology.names_tell(&self.ring, &self.compared, slice)
+    pub fn ids_imply_data(&self, slice: (KeyspaceId, Vnode)) -> bool {
+        self.topology.ids_imply_data(&self.ring, &self.compared, slice)
     }
 
     /// Whether `node` is receiving a keyspace vnode that is in Learn.

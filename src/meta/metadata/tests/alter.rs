@@ -83,7 +83,7 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
     }
     let flat =
         CreateTable { columns: vec![column("k", Type::Int, ColumnKind::PartitionKey)], ..simple_table("ks", "t") };
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 2, &create_keyspace("ks", &[]));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 2, &create_keyspace("ks", &[]));
     let state = after(&state, 3, &create_table(1, flat));
     let (_, verdict) = apply(&state, at(4), &added("s", Type::Int, ColumnKind::Static));
     assert!(verdict.unwrap_err().to_string().contains("column s is static, but static columns require clustering"));
@@ -138,7 +138,7 @@ fn a_table_without_a_counter_gets_none() {
     let mut table = simple_table("ks", "t");
     table.columns.truncate(2);
     table.columns.push(column("first", Type::Counter, ColumnKind::Regular));
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 2, &create_keyspace("ks", &[]));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 2, &create_keyspace("ks", &[]));
     let state = after(&state, 3, &create_table(1, table));
     // One that has some gets more, also in their place.
     let state = after(&state, 4, &add("second"));

@@ -1,7 +1,7 @@
 //! Restores that finish on a quorum. Nodes 1 and 5 share zone eu/a, 2 is eu/b, 3 is eu/c, and 4 is in another region.
 
 use trefoil_backup::legacy::lacks_restored_data;
-use trefoil_backup::objects::{Part, PieceHead, Scope, StateAt};
+use trefoil_backup::objects::{LogChunkHead, Part, Scope, StateAt};
 use trefoil_model::Stamp;
 
 use super::restore::{after, begun};
@@ -20,7 +20,7 @@ fn task(node: u32) -> Entry {
 
 /// A restore into a keyspace with these copies, once these nodes have loaded.
 fn loaded(replication: &[(&str, u32)], by: &[u32]) -> ClusterState {
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", replication));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", replication));
     let state = after(&state, 2, &Entry::from(begun()));
     by.iter().fold(state, |state, node| after(&state, 2 + u64::from(*node), &task(*node)))
 }
@@ -81,7 +81,7 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
             vnode_bits: done.ring().vnode_bits(),
             made_at: Stamp(60 * SECOND),
             position: Default::default(),
-            first_piece: 1,
+            first_chunk: 1,
             highest: Stamp(0),
             tables: Vec::new(),
             files: Vec::new(),
@@ -91,13 +91,13 @@ fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
         };
         let known =
             |state: &ClusterState, at_s| StateAt { applied_at: Stamp(at_s * SECOND), state: state.encode().into() };
-        let head = PieceHead {
+        let head = LogChunkHead {
             cluster: part.cluster,
             node: part.node,
             number: 1,
             from: part.position,
             to: part.position,
-            told: part.made_at,
+            reported: part.made_at,
             made_at: part.made_at,
             records: 0,
             stamps: None,

@@ -7,12 +7,12 @@ use trefoil_model::{NodeId, Stamp};
 
 use super::restore::{after, begun};
 use super::{at, seed};
-use crate::metadata::{Applied, Entry, Level, apply, birth_at};
+use crate::metadata::{Applied, Entry, Level, apply, initial_state};
 
 #[test]
 fn the_tables_open_at_once_and_count_as_loading_until_a_quorum_has_them() {
     let restore = begun().restore;
-    let closed = after(&birth_at(&seed(), Level::THREE).unwrap(), 1, &Entry::from(begun()));
+    let closed = after(&initial_state(&seed(), Level::THREE).unwrap(), 1, &Entry::from(begun()));
     let tables = closed.loads().closed()[&restore].tables.clone();
     let switch = Entry::RestoreSwitched { restore, plan: Bytes::from_static(b"a mirror") };
     assert!(apply(&closed, at(2), &switch).1.is_err(), "a closed restore is cancelled instead");

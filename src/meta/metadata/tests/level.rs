@@ -27,7 +27,7 @@ fn a_refusal_names_the_feature_and_the_command() {
     assert_eq!((refusal.reason, refusal.subject.as_str()), (Reason::Level, "roles"));
     assert!(refusal.explanation.contains("`trefoil upgrade finish`"), "{refusal}");
     assert_eq!(Refusal::decode(refusal.encode().into()).unwrap(), refusal);
-    assert_eq!(birth_at(&seed(), Level::TWO).unwrap().require_level(Level::TWO, "roles"), Ok(()));
+    assert_eq!(initial_state(&seed(), Level::TWO).unwrap().require_level(Level::TWO, "roles"), Ok(()));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn below_the_released_level_only_the_raise_is_admitted_but_old_entries_apply() {
     let create = create_keyspace("old", &[("eu", 3)]);
     let raise = Entry::LevelRaised(Level::RELEASED);
     for level in [Level::ONE, Level::FIVE] {
-        let state = birth_at(&seed(), level).unwrap();
+        let state = initial_state(&seed(), level).unwrap();
         assert_eq!(state.admit(&create).unwrap_err().reason, Reason::Level);
         assert_eq!(apply(&state, at(1), &create).1, Ok(Applied::Changed));
 
@@ -46,7 +46,7 @@ fn below_the_released_level_only_the_raise_is_admitted_but_old_entries_apply() {
 
 #[test]
 fn unknown_levels_and_sections_are_refused() {
-    let bytes = birth_at(&seed(), Level::TWO).unwrap().encode();
+    let bytes = initial_state(&seed(), Level::TWO).unwrap().encode();
     let (level, head) = bytes.split_last().unwrap();
     assert_eq!(*level, 2);
     let beyond = Level::NEWEST.0 as u8 + 1;

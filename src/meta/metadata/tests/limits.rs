@@ -105,7 +105,7 @@ fn wrong_changes_of_limits_are_refused() {
         assert_eq!(verdict.map_err(|refusal| refusal.reason), Err(reason), "{entry:?}");
         assert_eq!(next, state);
     }
-    let at_level_one = apply(&birth_at(&seed(), Level::ONE).unwrap(), at(1), &set(Subject::EachRole, 1, 1)).1;
+    let at_level_one = apply(&initial_state(&seed(), Level::ONE).unwrap(), at(1), &set(Subject::EachRole, 1, 1)).1;
     assert_eq!(at_level_one.unwrap_err().reason, Reason::Level);
 }
 

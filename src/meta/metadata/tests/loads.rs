@@ -10,7 +10,7 @@ use super::roles::run;
 use super::{create_keyspace, create_table, seed, simple_table};
 use crate::metadata::loads::{Kind, Phase};
 use crate::metadata::{
-    ClusterState, Entry, Level, RestoreBegun, RestoredTable, Rewind, RewoundTable, UndoBegun, birth_at,
+    ClusterState, Entry, Level, RestoreBegun, RestoredTable, Rewind, RewoundTable, UndoBegun, initial_state,
 };
 
 const ID: Uuid = Uuid::from_u128(0xbeef);
@@ -20,7 +20,7 @@ const NEW: TableId = TableId(ID);
 
 /// The tables `ks.a` and `ks.b`.
 pub(super) fn cluster(level: Level) -> ClusterState {
-    let state = run(birth_at(&seed(), level).unwrap(), &[create_keyspace("ks", &[("eu", 3)])]);
+    let state = run(initial_state(&seed(), level).unwrap(), &[create_keyspace("ks", &[("eu", 3)])]);
     run(state, &[create_table(1, simple_table("ks", "a")), create_table(2, simple_table("ks", "b"))])
 }
 

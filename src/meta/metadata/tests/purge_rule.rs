@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    AlterTable, CreateKeyspace, Deletion, KeyspaceId, Mutation, MutationName, NodeId, OptionChanges, PartitionKey,
+    AlterTable, CreateKeyspace, Deletion, KeyspaceId, Mutation, MutationId, NodeId, OptionChanges, PartitionKey,
     PurgeBy, Stamp, TableId, Timestamp, Timestamps, VnodeBits,
 };
 use uuid::Uuid;
 
 use super::simple_table;
 use super::suspension::after;
-use crate::metadata::{Applied, Birth, ClusterState, Entry, Level, Member, Reason, birth_at};
+use crate::metadata::{Applied, BootstrapRecord, ClusterState, Entry, Level, Member, Reason, initial_state};
 use crate::ring::Zone;
 
 const TABLE: TableId = TableId(Uuid::from_u128(1));
@@ -25,7 +25,8 @@ fn cluster(level: Level) -> ClusterState {
         client_address: format!("{name}:2"),
     };
     let (members, vnode_bits) = (vec![member("a"), member("b")], VnodeBits::new(1).unwrap());
-    let mut state = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, level).unwrap();
+    let mut state =
+        initial_state(&BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, level).unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
     after(&mut state, &Entry::from(keyspace)).unwrap();
     after(&mut state, &Entry::CreateTable { id: TABLE, table: simple_table("ks", "t") }).unwrap();
@@ -133,7 +134,7 @@ fn by_deletion_time_a_new_id_depends_on_the_age_of_the_record() {
         [1_000, SECOND, 1_000 * SECOND].map(|per_second| {
             let mut mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::from_static(b"p")));
             mutation.deletion = Some(Deletion { timestamp: Timestamp(10_000 * per_second), ldt_s: 10_000 });
-            let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
+            let kind = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 });
             let record = CheckedRecord::encode(kind, KeyspaceId(1), Stamp(10_000 * SECOND), &mutation);
             state.allows_new_id(state.schema().table(TABLE).unwrap(), &record, Stamp(at_s * SECOND)).unwrap()
         })

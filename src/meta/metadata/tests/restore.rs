@@ -28,7 +28,7 @@ fn point() -> UserType {
 
 /// The table that comes back: its third column was dropped, and the fourth is of a user-defined type.
 fn table(name: &str, id: u128) -> RestoredTable {
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
     let state = after(&state, 2, &Entry::CreateType(CreateType { definition: point(), if_not_exists: false }));
     let mut ask = simple_table("old", name);
     ask.columns.push(column("gone", Type::Text, ColumnKind::Regular));
@@ -56,7 +56,7 @@ pub(super) fn begun() -> RestoreBegun {
 
 #[test]
 fn tables_come_back_with_their_columns_and_are_open_once_restored() {
-    let empty = birth_at(&seed(), Level::ONE).unwrap();
+    let empty = initial_state(&seed(), Level::ONE).unwrap();
     let loading = after(&empty, 1, &Entry::from(begun()));
     let table = loading.schema().table_named("old", "t").unwrap();
     assert_eq!(loading.loads().restore_of(table.id), Some(RESTORE));
@@ -77,7 +77,7 @@ fn tables_come_back_with_their_columns_and_are_open_once_restored() {
 
 #[test]
 fn nobody_changes_a_table_under_restore() {
-    let loading = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &Entry::from(begun()));
+    let loading = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &Entry::from(begun()));
     let (keyspace, name) = ("old".to_owned(), "t".to_owned());
     let drop = DropTable { keyspace: keyspace.clone(), name: name.clone(), if_exists: true };
     let truncate = TruncateTable { keyspace: keyspace.clone(), name: name.clone() };
@@ -95,7 +95,7 @@ fn nobody_changes_a_table_under_restore() {
 
 #[test]
 fn what_a_restore_made_goes_when_it_is_given_up() {
-    let empty = birth_at(&seed(), Level::ONE).unwrap();
+    let empty = initial_state(&seed(), Level::ONE).unwrap();
     let loading = after(&empty, 1, &Entry::from(begun()));
     let gone = after(&loading, 2, &Entry::RestoreGivenUp(RESTORE));
     assert_eq!(
@@ -121,7 +121,7 @@ fn what_a_restore_made_goes_when_it_is_given_up() {
 
 #[test]
 fn what_does_not_fit_is_refused_whole() {
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
     let taken =
         after(&state, 2, &Entry::CreateTable { id: TableId(Uuid::from_u128(1)), table: simple_table("old", "u") });
     assert_eq!(refused(&taken, &Entry::from(begun())).reason, Reason::Exists);
@@ -132,10 +132,13 @@ fn what_does_not_fit_is_refused_whole() {
     after(&same, 3, &Entry::from(begun()));
     let nowhere =
         RestoreBegun { keyspaces: vec![("old".to_owned(), BTreeMap::from([("mars".to_owned(), 1)]))], ..begun() };
-    assert_eq!(refused(&birth_at(&seed(), Level::ONE).unwrap(), &Entry::from(nowhere)).reason, Reason::UnknownRegion);
+    assert_eq!(
+        refused(&initial_state(&seed(), Level::ONE).unwrap(), &Entry::from(nowhere)).reason,
+        Reason::UnknownRegion
+    );
     let homeless = RestoreBegun { keyspaces: Vec::new(), ..begun() };
     assert_eq!(
-        refused(&birth_at(&seed(), Level::ONE).unwrap(), &Entry::from(homeless)).reason,
+        refused(&initial_state(&seed(), Level::ONE).unwrap(), &Entry::from(homeless)).reason,
         Reason::UnknownKeyspace
     );
     let typeless = RestoreBegun { types: Vec::new(), ..begun() };
@@ -147,7 +150,7 @@ fn what_does_not_fit_is_refused_whole() {
 
 #[test]
 fn a_type_may_change_while_a_table_made_of_it_is_under_restore() {
-    let loading = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &Entry::from(begun()));
+    let loading = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &Entry::from(begun()));
     let add = vec![Field { name: "z".to_owned(), ty: Type::Double }];
     let alter = AlterType { keyspace: "old".to_owned(), name: "point".to_owned(), rename: Vec::new(), add };
     let changed = after(&loading, 2, &Entry::AlterType(alter));
@@ -157,7 +160,7 @@ fn a_type_may_change_while_a_table_made_of_it_is_under_restore() {
 /// Once a type had got a field no table with the type of before could be brought back into the cluster that it was lost in.
 #[test]
 fn a_table_comes_back_though_a_type_of_its_has_grown() {
-    let state = after(&birth_at(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
+    let state = after(&initial_state(&seed(), Level::ONE).unwrap(), 1, &create_keyspace("old", &[]));
     let field = |name: &str, ty| Field { name: name.to_owned(), ty };
     let with = |fields: Vec<Field>| {
         let definition = UserType { fields, ..point() };

@@ -17,7 +17,7 @@ fn state(keyspace: &str, fields: &[(&str, Type)]) -> ClusterState {
     entries
         .iter()
         .zip(1..)
-        .fold(birth_at(&seed(), Level::ONE).unwrap(), |state, (entry, index)| after(&state, index, entry))
+        .fold(initial_state(&seed(), Level::ONE).unwrap(), |state, (entry, index)| after(&state, index, entry))
 }
 
 /// The outcome for a backup with `ks.pair (a int, b int)`.

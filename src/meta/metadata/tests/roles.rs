@@ -37,7 +37,7 @@ pub(super) fn run(state: ClusterState, entries: &[Entry]) -> ClusterState {
 /// The keyspace `ks` with the tables `a` and `b`, and the role `app`.
 pub(super) fn start() -> ClusterState {
     let tables = [create_table(1, simple_table("ks", "a")), create_table(2, simple_table("ks", "b"))];
-    let state = run(birth_at(&seed(), Level::TWO).unwrap(), &[create_keyspace("ks", &[]), create("app")]);
+    let state = run(initial_state(&seed(), Level::TWO).unwrap(), &[create_keyspace("ks", &[]), create("app")]);
     run(state, &tables)
 }
 
@@ -139,7 +139,7 @@ fn wrong_changes_are_refused_whole() {
         assert_eq!(verdict.map_err(|refusal| refusal.reason), Err(reason), "{entry:?}");
         assert_eq!(next, state);
     }
-    let at_level_one = apply(&birth_at(&seed(), Level::ONE).unwrap(), at(1), &create("app")).1;
+    let at_level_one = apply(&initial_state(&seed(), Level::ONE).unwrap(), at(1), &create("app")).1;
     assert_eq!(at_level_one.unwrap_err().reason, Reason::Level);
 }
 

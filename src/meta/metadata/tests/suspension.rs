@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::simple_table;
 use crate::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Reason, ReplicasMerged, apply, birth_at,
+    Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, Reason, ReplicasMerged, apply, initial_state,
 };
 use crate::ring::Zone;
 
@@ -25,8 +25,9 @@ pub(super) fn after(state: &mut ClusterState, entry: &Entry) -> Result<Applied, 
 fn with_table(level: Level, timestamps: Timestamps) -> (ClusterState, Result<Applied, Reason>) {
     let zone = Zone { region: "r".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
-    let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
-    let mut state = birth_at(&birth, level).unwrap();
+    let bootstrap =
+        BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(1).unwrap(), members };
+    let mut state = initial_state(&bootstrap, level).unwrap();
     let keyspace = CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false };
     after(&mut state, &Entry::from(keyspace)).unwrap();
     let mut table = simple_table("ks", "t");

@@ -213,7 +213,7 @@ proptest! {
     fn histories_with_types_keep_every_invariant(
         entries in vec(prop_oneof![1 => any_entry(), 3 => any_type_entry()], 1..60),
     ) {
-        let mut state = birth_at(&seed(), Level::ONE).unwrap();
+        let mut state = initial_state(&seed(), Level::ONE).unwrap();
         state = apply(&state, at(2), &create_keyspace("a", &[])).0;
         for (entry, index) in entries.iter().zip(3..) {
             prop_assert_eq!(&Entry::decode(entry.encode().into()).unwrap(), entry);

@@ -192,7 +192,7 @@ pub(super) struct TopologyEditor<'a> {
 
 impl Topology {
     /// Whether a replica that has all mutation IDs of a keyspace vnode is certain to have all its data.
-    pub(super) fn names_tell(&self, ring: &Ring, compared: &Compared, slice: (KeyspaceId, Vnode)) -> bool {
+    pub(super) fn ids_imply_data(&self, ring: &Ring, compared: &Compared, slice: (KeyspaceId, Vnode)) -> bool {
         self.is_clean(ring, slice.1) || compared.contains(&slice)
     }
 
@@ -232,7 +232,7 @@ impl Topology {
     pub(super) fn may_move(&self, ring: &Ring, schema: &Schema, compared: &Compared, vnode: Vnode) -> bool {
         let mut heirs = self.heirs.range((vnode, NodeId(0))..=(vnode, NodeId(u32::MAX)));
         heirs.next().is_none()
-            && schema.keyspaces.keys().all(|keyspace| self.names_tell(ring, compared, (*keyspace, vnode)))
+            && schema.keyspaces.keys().all(|keyspace| self.ids_imply_data(ring, compared, (*keyspace, vnode)))
     }
 
     /// The vnodes in which `node` awaits a rebuild but whose loss the metadata has not recorded, with their placement

@@ -38,7 +38,7 @@ impl TopologyEditor<'_> {
         let is_known = self.schema.keyspaces.contains_key(&keyspace);
         let holds = |(vnode, placement): (&Vnode, &u64)| {
             let is_present = *placement > 0 && self.ring.placement(*vnode) == *placement;
-            (is_known && is_present && !self.topology.names_tell(self.ring, self.compared, (keyspace, *vnode)))
+            (is_known && is_present && !self.topology.ids_imply_data(self.ring, self.compared, (keyspace, *vnode)))
                 .then_some((keyspace, *vnode))
         };
         let mut news: BTreeSet<_> = vnodes.iter().filter_map(holds).collect();

@@ -124,7 +124,7 @@ fn read(cursor: &mut Cursor<'_>, is_dated: bool, timestamp: Timestamp, mut each:
     }
 
     let mut before = None;
-    let mut first_birth = Some(timestamp);
+    let mut first_bootstrap = Some(timestamp);
     let mut last_change = None;
     for _ in 0..count {
         let shard = Shard {
@@ -145,7 +145,7 @@ fn read(cursor: &mut Cursor<'_>, is_dated: bool, timestamp: Timestamp, mut each:
         }
 
         before = Some(shard.identity());
-        first_birth = first_birth.min(shard.born);
+        first_bootstrap = first_bootstrap.min(shard.born);
         last_change = last_change.max(shard.changed_at());
         each(shard);
     }
@@ -153,12 +153,12 @@ fn read(cursor: &mut Cursor<'_>, is_dated: bool, timestamp: Timestamp, mut each:
     if is_dated && last_change.is_none() {
         return Err(cursor.corrupt("a counter with births has none").into());
     }
-    if first_birth.is_some() && last_change != Some(timestamp) {
+    if first_bootstrap.is_some() && last_change != Some(timestamp) {
         return Err(cursor.corrupt("no shard of a counter has the cell's timestamp").into());
     }
     let deleted_at = deletion.map(|deletion| deletion.timestamp);
-    if deleted_at.is_some() && first_birth <= deleted_at {
+    if deleted_at.is_some() && first_bootstrap <= deleted_at {
         return Err(cursor.corrupt("a counter contains a shard shadowed by its own deletion").into());
     }
-    Ok(Summary { deletion, oldest: deleted_at.or(first_birth) })
+    Ok(Summary { deletion, oldest: deleted_at.or(first_bootstrap) })
 }

@@ -7,12 +7,12 @@ use proptest::prelude::*;
 use super::arbitrary::mutation;
 use crate::codec::mutation::{decode_mutation, encode_mutation};
 use crate::codec::{CheckedRecord, Record, RecordKind};
-use crate::{KeyspaceId, MutationName, NodeId, Stamp};
+use crate::{KeyspaceId, MutationId, NodeId, Stamp};
 
 fn kind() -> impl Strategy<Value = RecordKind> {
     prop_oneof![
         (1..=u32::MAX, any::<u64>(), 1..=u64::MAX).prop_map(|(origin, incarnation, sequence)| {
-            RecordKind::Named(MutationName { origin: NodeId(origin), incarnation, sequence })
+            RecordKind::Named(MutationId { origin: NodeId(origin), incarnation, sequence })
         }),
         (1..=u32::MAX, any::<i64>()).prop_map(|(composer, known_through)| RecordKind::Nameless {
             composer: NodeId(composer),

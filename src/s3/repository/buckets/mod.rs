@@ -268,7 +268,7 @@ impl Repository {
     /// Whether the key itself shows that the object belongs in an available bucket.
     pub(super) fn has_bucket_of(&self, key: &str) -> bool {
         let Some(buckets) = self.buckets() else { return true };
-        let Some((node, number)) = layout::parse_piece(key) else { return false };
+        let Some((node, number)) = layout::parse_chunk(key) else { return false };
         buckets.list.buckets_of_chunk(node, number).iter().any(|id| buckets.available.contains_key(id))
     }
 

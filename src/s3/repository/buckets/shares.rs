@@ -20,16 +20,16 @@ pub(super) fn join_manifests(mut shares: Vec<Manifest>) -> Option<Manifest> {
             whole.tag.clone_from(&share.tag);
         }
         let is_new = |node| !whole.parts.iter().any(|part| part.node == node);
-        share.pieces.retain(|piece| is_new(piece.node));
+        share.chunks.retain(|chunk| is_new(chunk.node));
         share.parts.retain(|part| is_new(part.node));
 
         whole.parts.append(&mut share.parts);
-        whole.pieces.append(&mut share.pieces);
+        whole.chunks.append(&mut share.chunks);
         whole.absent.append(&mut share.absent);
     }
 
     whole.parts.cold_sort_by_key(|part| part.node);
-    whole.pieces.cold_sort_by_key(|piece| (piece.node, piece.number));
+    whole.chunks.cold_sort_by_key(|chunk| (chunk.node, chunk.number));
     whole.absent.retain(|absent| !whole.parts.iter().any(|part| part.node == absent.node));
     whole.absent.cold_sort_by_key(|absent| absent.node);
     whole.absent.dedup_by_key(|absent| absent.node);

@@ -130,11 +130,11 @@ impl Repository {
     /// Copies the last chunk of a node's log to the bucket in which it will continue, and returns its number. The node
     /// finds the end of its log there.
     pub async fn hand_over_log(&self, node: NodeId, to: &Repository) -> Result<Option<u64>> {
-        let Some(last) = self.last_piece(node, 0).await? else { return Ok(None) };
-        let key = layout::piece(node, last);
+        let Some(last) = self.last_chunk(node, 0).await? else { return Ok(None) };
+        let key = layout::chunk(node, last);
         let chunk = self.get(&key).await?;
 
-        let is_forked = to.last_piece(node, last).await?.is_some()
+        let is_forked = to.last_chunk(node, last).await?.is_some()
             || to.store.find(&key).await?.is_some_and(|found| found.bytes != chunk);
         if is_forked {
             let reason = "the new bucket has another log of this node; choose an empty prefix";

@@ -52,7 +52,7 @@ impl Union {
         };
 
         let ids = match (node.filter(|node| self.list.home_of(*node).is_some()), parsed) {
-            (Some(node), Some(Key::Piece(_, number))) => self.list.buckets_of_chunk(node, number),
+            (Some(node), Some(Key::LogChunk(_, number))) => self.list.buckets_of_chunk(node, number),
             (Some(node), _) => self.list.stays_of(node).rev().map(|stay| stay.bucket).collect(),
             (None, _) => {
                 let hint = self.hints.lock().get(key).copied();
@@ -243,7 +243,7 @@ impl ObjectStore for Union {
     /// Repairs an object where it is. A missing SSTable returns to the own bucket, because only its node repairs it.
     fn overwrite<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if !matches!(Key::parse(key), Some(Key::File(..) | Key::Piece(..) | Key::Part(..))) {
+            if !matches!(Key::parse(key), Some(Key::File(..) | Key::LogChunk(..) | Key::Part(..))) {
                 return Err(refused(key));
             }
             let mut members = self.holders(key).await?.into_iter().chain(self.candidates(key));

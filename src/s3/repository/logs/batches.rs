@@ -76,9 +76,9 @@ impl Repository {
         let node = listed.node;
         let mut search = BatchSearch::new(at).after_cut(manifest.cut);
         let source = moment.sources.get(&node);
-        let first = manifest.pieces.iter().find(|piece| piece.node == node).map(|piece| piece.number);
-        let first = source.map(|source| source.part.first_piece).or(first).unwrap_or(1);
-        let heads = source.map_or(&[][..], |source| source.pieces.as_slice());
+        let first = manifest.chunks.iter().find(|chunk| chunk.node == node).map(|chunk| chunk.number);
+        let first = source.map(|source| source.part.first_chunk).or(first).unwrap_or(1);
+        let heads = source.map_or(&[][..], |source| source.chunks.as_slice());
 
         for number in (first.max(1)..=last).rev() {
             let known = heads.binary_search_by_key(&number, |head| head.number);
@@ -90,8 +90,8 @@ impl Repository {
                 }
             };
             if is_needed {
-                let piece = self.piece(node, number).await?;
-                if decoded(&piece.head.key(), search.add_chunk(&piece))? {
+                let chunk = self.chunk(node, number).await?;
+                if decoded(&chunk.head.key(), search.add_chunk(&chunk))? {
                     return Ok((node, search));
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_backup::objects::{Manifest, PieceHead, Scope};
+use trefoil_backup::objects::{LogChunkHead, Manifest, Scope};
 use trefoil_backup::restore::ReachError;
 use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use uuid::Uuid;
@@ -80,8 +80,8 @@ impl Repository {
         }
 
         let is_recent =
-            |head: &&PieceHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
-        let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
+            |head: &&LogChunkHead| head.made_at > since || head.stamps.is_some_and(|(_, highest)| highest > since);
+        let heads = reached.logs.iter().flat_map(|log| &log.chunks).filter(is_recent);
         Ok(heads.map(|head| ((head.node, head.number), head.stamps)).collect())
     }
 }

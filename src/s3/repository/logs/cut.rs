@@ -75,7 +75,7 @@ impl Repository {
         let first = log.first();
         let unknown: Vec<usize> = (0..log.objects.len()).filter(|at| log.objects[*at].is_none()).collect();
         let hash = move |at: usize| async move {
-            let object = self.get(&layout::piece(node, first + at as u64)).await?;
+            let object = self.get(&layout::chunk(node, first + at as u64)).await?;
             Ok::<_, Error>((at, Listed::of(&object)))
         };
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_backup::objects::objects::log_summary::{LogSummary, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
 use trefoil_model::NodeId;
 
@@ -146,12 +146,12 @@ impl Repository {
         let page = move |first: u64| self.chunks_in(node, first..=last.min(first.saturating_add(PAGE_CHUNKS - 1)));
         let pages = try_all(AT_ONCE, numbers.step_by(PAGE_CHUNKS as usize).map(page)).await?;
 
-        let numbered = |listed: Listed| Some((layout::parse_piece(&listed.key)?.1, listed));
+        let numbered = |listed: Listed| Some((layout::parse_chunk(&listed.key)?.1, listed));
         Ok(pages.into_iter().flatten().filter_map(numbered).collect())
     }
 
     /// Fetches the headers of the chunks that record cluster states. Returns them by chunk number.
-    pub(super) async fn heads_with_states(&self, chunks: &[SummarizedChunk]) -> Result<BTreeMap<u64, PieceHead>> {
+    pub(super) async fn heads_with_states(&self, chunks: &[SummarizedChunk]) -> Result<BTreeMap<u64, LogChunkHead>> {
         let with_states = chunks.iter().filter(|chunk| chunk.has_states);
         let reads: Vec<_> = with_states.map(|chunk| self.head(chunk.head.node, chunk.head.number)).collect();
         let heads = try_all(AT_ONCE, reads.into_iter()).await?;

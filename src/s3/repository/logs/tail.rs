@@ -89,8 +89,8 @@ impl Repository {
     }
 
     async fn log_end(&self, manifest: &Manifest, node: NodeId) -> Result<(NodeId, u64)> {
-        let first = manifest.pieces.iter().find(|piece| piece.node == node).map_or(0, |piece| piece.number);
-        Ok((node, self.last_piece(node, first.saturating_sub(1)).await?.unwrap_or(0)))
+        let first = manifest.chunks.iter().find(|chunk| chunk.node == node).map_or(0, |chunk| chunk.number);
+        Ok((node, self.last_chunk(node, first.saturating_sub(1)).await?.unwrap_or(0)))
     }
 
     /// Reads a part and the chunk headers after it, without a gap, up to the first chunk whose closed timestamp reaches
@@ -166,7 +166,7 @@ impl Repository {
         }
 
         if avoided.is_some() && tail.is_open() {
-            tail.chain = Err(Incomplete::Gap { node, piece: tail.next() });
+            tail.chain = Err(Incomplete::Gap { node, chunk: tail.next() });
         }
         Ok(tail)
     }
@@ -174,9 +174,9 @@ impl Repository {
     /// The lowest chunk number in a node's log from `first` on.
     async fn piece_from(&self, node: NodeId, first: u64) -> Result<Option<u64>> {
         let prefix = layout::log_of(node);
-        let after = first.checked_sub(1).map(|before| layout::piece(node, before));
+        let after = first.checked_sub(1).map(|before| layout::chunk(node, before));
         let page = self.store.list(&prefix, after.as_deref()).await?;
-        Ok(page.objects.iter().find_map(|listed| layout::parse_piece(&listed.key)).map(|(_, number)| number))
+        Ok(page.objects.iter().find_map(|listed| layout::parse_chunk(&listed.key)).map(|(_, number)| number))
     }
 
     /// Adds the mutation IDs of the chunks that straddle `at`. Only their records show which mutations are at or before
@@ -188,8 +188,8 @@ impl Repository {
 
     async fn add_straddling_of(&self, tail: &mut LogTail, at: Stamp) -> Result<()> {
         for number in tail.straddling() {
-            let piece = self.piece(tail.part.node, number).await?;
-            tail.add_names(&piece, at).map_err(undecodable)?;
+            let chunk = self.chunk(tail.part.node, number).await?;
+            tail.add_names(&chunk, at).map_err(undecodable)?;
         }
         Ok(())
     }

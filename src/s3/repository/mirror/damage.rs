@@ -85,7 +85,7 @@ impl Losses {
 
     /// Whether a log chunk that the manifest lists is lost.
     pub(super) fn has_chunk_of(&self, manifest: &Manifest) -> bool {
-        manifest.pieces.iter().any(|piece| self.reasons.contains_key(&layout::piece(piece.node, piece.number)))
+        manifest.chunks.iter().any(|chunk| self.reasons.contains_key(&layout::chunk(chunk.node, chunk.number)))
     }
 
     /// Records the damage in the source if that is allowed. Returns the error with which the run ends.

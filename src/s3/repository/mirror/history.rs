@@ -4,7 +4,7 @@
 //! from 1 again. Comparing the chunks that both buckets have is not enough, because a prune of the target may have
 //! removed all of those.
 
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_model::NodeId;
 
 use super::object::different_object_error;
@@ -16,7 +16,7 @@ use crate::{Error, Result};
 /// The first conflict of any log of the source with the target's last chunk of that log.
 pub(super) async fn any_conflict(source: &Repository, target: &Repository) -> Result<Option<Error>> {
     let conflict_of = |node: NodeId| async move {
-        match target.last_piece(node, 0).await? {
+        match target.last_chunk(node, 0).await? {
             Some(last) => conflict(source, target, node, last).await,
             None => Ok(None),
         }
@@ -40,7 +40,7 @@ pub(super) async fn conflict(
     }
 
     // The source has pruned or lost that chunk, or is a new log that has not reached its number.
-    let Some(last) = source.last_piece(node, 0).await?.filter(|last| *last < number) else { return Ok(None) };
+    let Some(last) = source.last_chunk(node, 0).await?.filter(|last| *last < number) else { return Ok(None) };
     let Some(original) = intact_head(source, node, last).await? else { return Ok(None) };
     let is_other = match intact_head(target, node, last).await? {
         Some(earlier_copy) => earlier_copy != original,
@@ -50,7 +50,7 @@ pub(super) async fn conflict(
 }
 
 /// The header of a chunk, unless it is missing or damaged.
-pub(super) async fn intact_head(repository: &Repository, node: NodeId, number: u64) -> Result<Option<PieceHead>> {
+pub(super) async fn intact_head(repository: &Repository, node: NodeId, number: u64) -> Result<Option<LogChunkHead>> {
     match repository.head(node, number).await {
         Err(error) if is_damage(&error) || error.is_archived() => Ok(None),
         head => head.map(Some),
@@ -58,5 +58,5 @@ pub(super) async fn intact_head(repository: &Repository, node: NodeId, number: u
 }
 
 pub(super) async fn has_chunk(repository: &Repository, node: NodeId, number: u64) -> Result<bool> {
-    Ok(repository.store.head(&layout::piece(node, number)).await?.is_some())
+    Ok(repository.store.head(&layout::chunk(node, number)).await?.is_some())
 }

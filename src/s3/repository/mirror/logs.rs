@@ -63,7 +63,7 @@ impl<'a> LogWalk<'a> {
 
             let need = if listed == Some(number) { Some(Need::Restore) } else { self.plan.need_of(self.node, number) };
             let Some(need) = need else { continue };
-            let key = layout::piece(self.node, number);
+            let key = layout::chunk(self.node, number);
             let bytes = self.source.length(&key).await?.unwrap_or(0);
             let there = self.target.length(&key).await?;
             return Ok(Some((number, Entry { key, bytes, there, need })));
@@ -73,9 +73,9 @@ impl<'a> LogWalk<'a> {
 
     /// The lowest chunk number in the source from `first` on.
     async fn stored_from(&mut self, first: u64) -> Result<Option<u64>> {
-        let mut key = layout::piece(self.node, first);
+        let mut key = layout::chunk(self.node, first);
         while let Some(listed) = self.source.seek(&key).await? {
-            match layout::parse_piece(&listed.key) {
+            match layout::parse_chunk(&listed.key) {
                 Some((_, number)) => return Ok(Some(number)),
                 // This is not one of Trefoil's objects. Continue at the lowest key after it.
                 None => key = format!("{}\0", listed.key),

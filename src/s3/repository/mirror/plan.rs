@@ -74,14 +74,14 @@ impl<'a> MirrorPlan<'a> {
             }
         }
 
-        for piece in &manifest.pieces {
-            let listed = &mut self.logs.entry(piece.node).or_default().listed;
+        for chunk in &manifest.chunks {
+            let listed = &mut self.logs.entry(chunk.node).or_default().listed;
             match listed.last_mut() {
-                Some(run) if run.end().checked_add(1) == Some(piece.number) => *run = *run.start()..=piece.number,
-                _ => listed.push(piece.number..=piece.number),
+                Some(run) if run.end().checked_add(1) == Some(chunk.number) => *run = *run.start()..=chunk.number,
+                _ => listed.push(chunk.number..=chunk.number),
             }
         }
-        self.manifests.push(Manifest { state: Bytes::new(), pieces: Vec::new(), ..manifest });
+        self.manifests.push(Manifest { state: Bytes::new(), chunks: Vec::new(), ..manifest });
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl<'a> MirrorPlan<'a> {
         while let Some(part) = parts.next().await {
             if let Some(part) = losses.unless_damaged(manifest.key(), part)? {
                 self.files.add(&part);
-                starts.push((part.node, part.first_piece));
+                starts.push((part.node, part.first_chunk));
             }
         }
 

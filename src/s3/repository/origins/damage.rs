@@ -43,8 +43,8 @@ impl Origin {
         let known = repository.damage().known().await?;
         let mut may_hold_batches = false;
         for key in &known | repository.skipped() {
-            let Some((node, number)) = layout::parse_piece(&key) else { continue };
-            let first = self.moment.sources.get(&node).map(|source| source.part.first_piece);
+            let Some((node, number)) = layout::parse_chunk(&key) else { continue };
+            let first = self.moment.sources.get(&node).map(|source| source.part.first_chunk);
             if !self.plan.reads(node, number, first) {
                 continue;
             }
@@ -78,7 +78,7 @@ impl Origin {
 impl Repository {
     /// Adds the operator's options to an error about a damaged log chunk of an origin in this repository.
     pub(super) async fn advise_on_origin_chunk(&self, error: Error) -> OriginError {
-        let Some((node, number)) = layout::parse_piece(&error.place).filter(|_| is_damage(&error)) else {
+        let Some((node, number)) = layout::parse_chunk(&error.place).filter(|_| is_damage(&error)) else {
             return error.into();
         };
         let skippable = match self.head(node, number).await {

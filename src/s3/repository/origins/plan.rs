@@ -175,7 +175,7 @@ impl Repository {
         }
         chunks.retain(|(node, number)| is_here(*node, *number));
 
-        let mut keys: Vec<String> = chunks.into_iter().map(|(node, number)| layout::piece(node, number)).collect();
+        let mut keys: Vec<String> = chunks.into_iter().map(|(node, number)| layout::chunk(node, number)).collect();
         if plan.backup != EMPTY_BACKUP {
             keys.push(layout::backup(plan.backup));
         }

@@ -68,7 +68,7 @@ impl Repository {
             }
         }
 
-        for (node, number) in self.skipped().iter().filter_map(|key| layout::parse_piece(key)) {
+        for (node, number) in self.skipped().iter().filter_map(|key| layout::parse_chunk(key)) {
             let head = self.head(node, number).await?;
             let Some((from, to)) = head.stamps else { continue };
             let text = format!(

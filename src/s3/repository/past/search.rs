@@ -143,7 +143,7 @@ fn unsearched_batches(moment: &Moment) -> Option<String> {
     }
 
     let closed: BTreeMap<NodeId, Stamp> =
-        moment.sources.iter().filter_map(|(node, source)| Some((*node, source.pieces.last()?.told))).collect_map();
+        moment.sources.iter().filter_map(|(node, source)| Some((*node, source.chunks.last()?.reported))).collect_map();
     let coverage = &moment.point().findings.coverage;
     let is_behind = |keyspace: &Keyspace| {
         !moment.is_about(keyspace.id)

@@ -21,7 +21,7 @@ pub(in crate::repository) const LEASE_US: i64 = 15 * 60 * 1_000_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(4 * 60);
 
 /// How far a clock may differ from the bucket's, in microseconds: the limit that S3 sets for signed requests. Two runs
-/// that err in opposite directions stay within the margin of [`crate::repository::CONDEMNED_US`].
+/// that err in opposite directions stay within the margin of [`crate::repository::DELETION_DELAY_US`].
 const CLOCK_SKEW_MAX_US: i64 = 15 * 60 * 1_000_000;
 
 /// A function that returns the current time.

@@ -45,7 +45,7 @@ use crate::{Class, Error, Result, UnfinishedUpload};
 
 /// How long an object stays marked for deletion, in microseconds: the longest that a backup may run, plus an hour for
 /// clock skew.
-pub const CONDEMNED_US: i64 = LASTS_MAX_US + 3_600 * 1_000_000;
+pub const DELETION_DELAY_US: i64 = LASTS_MAX_US + 3_600 * 1_000_000;
 
 /// The parameters of a prune.
 #[derive(Debug, Clone)]
@@ -144,7 +144,7 @@ impl Pruner<'_> {
             add_stays(&mut needed, buckets, (&facts, &prune.retention));
         }
         for spare in needed.spares() {
-            let last = repository.last_piece(spare, 0).await?;
+            let last = repository.last_chunk(spare, 0).await?;
             needed.add_chunk(spare, last.unwrap_or(0));
         }
 
@@ -302,5 +302,5 @@ fn swept_directory(key: &str) -> Option<&'static str> {
 
 /// A manifest without its state and chunks, which are most of its size.
 fn manifest_outline(key: &str, bytes: &Bytes) -> trefoil_model::Result<Manifest> {
-    Ok(Manifest { state: Bytes::new(), pieces: Vec::new(), ..Manifest::decode(key, bytes)? })
+    Ok(Manifest { state: Bytes::new(), chunks: Vec::new(), ..Manifest::decode(key, bytes)? })
 }

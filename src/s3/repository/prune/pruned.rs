@@ -54,11 +54,11 @@ impl Repository {
         }
 
         for listed in &manifest.parts {
-            let first = self.part(plan.backup, listed).await?.first_piece;
+            let first = self.part(plan.backup, listed).await?.first_chunk;
             let last = plan.logs.get(&listed.node).copied().unwrap_or(0);
             let mut log = Listing::new(self, layout::log_of(listed.node));
             for number in first..=last {
-                if log.length(&layout::piece(listed.node, number)).await?.is_none() {
+                if log.length(&layout::chunk(listed.node, number)).await?.is_none() {
                     return Ok(true);
                 }
             }

@@ -107,7 +107,7 @@ fn order(key: &str) -> u8 {
     match Key::parse(key) {
         Some(Key::Manifest(_)) => 0,
         Some(Key::Intent(_) | Key::Part(..)) => 1,
-        Some(Key::Piece(..)) => 2,
+        Some(Key::LogChunk(..)) => 2,
         _ => 3,
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use parking_lot::Mutex;
-use trefoil_backup::objects::Condemned;
+use trefoil_backup::objects::DeletionList;
 use trefoil_backup::objects::mark::Seen;
 use trefoil_backup::objects::needed::{FILE_PARTITIONS, Needed, Verdict};
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
@@ -26,7 +26,7 @@ use super::lease::LeaseGuard;
 use super::report::{Report, count};
 use crate::concurrent::try_all;
 use crate::repository::layout::{self, Key};
-use crate::repository::{AT_ONCE, CONDEMNED_US, Repository};
+use crate::repository::{AT_ONCE, DELETION_DELAY_US, Repository};
 use crate::store::KEYS_PER_DELETE;
 use crate::{Class, Creation, Error, Listed, Result};
 
@@ -116,7 +116,7 @@ impl<'a> Sweep<'a> {
     pub(super) async fn find_lists(&mut self, objects: &[Seen]) -> Result<()> {
         let mut lists = 0;
         for object in objects {
-            let Some(Key::Condemned(id)) = Key::parse(&object.key) else { continue };
+            let Some(Key::DeletionList(id)) = Key::parse(&object.key) else { continue };
             lists += 1;
             if let Some(ListId { partition, run, .. }) = ListId::parse(id) {
                 self.partitioned.entry(partition).or_default().entry(run).or_default().push_back(object.clone());
@@ -287,10 +287,10 @@ impl<'a> Sweep<'a> {
 
     /// A list is due once it has waited long enough, both by the clock of the run that published it and by the bucket's.
     async fn read_list(&self, object: &Seen) -> Result<MarkList> {
-        let found = self.repository.read_if_present(object.key.clone(), Condemned::decode).await?;
+        let found = self.repository.read_if_present(object.key.clone(), DeletionList::decode).await?;
         let Some(list) = found else { return Ok(MarkList::default()) };
 
-        let is_due = self.now.0.saturating_sub(list.published_at.max(object.modified_at).0) >= CONDEMNED_US;
+        let is_due = self.now.0.saturating_sub(list.published_at.max(object.modified_at).0) >= DELETION_DELAY_US;
         if is_due {
             self.due_lists.lock().push((list.published_at, object.key.clone()));
         } else {
@@ -304,7 +304,7 @@ impl<'a> Sweep<'a> {
         let Some(lease) = self.lease.filter(|_| !keys.is_empty()) else { return Ok(()) };
         lease.check()?;
 
-        let list = Condemned { cluster: self.repository.cluster, prune: id, published_at: self.now, keys };
+        let list = DeletionList { cluster: self.repository.cluster, prune: id, published_at: self.now, keys };
         let key = list.key();
         let body = list.encode();
         let creation = self.repository.store.create(&key, body.clone()).await?;

@@ -44,12 +44,12 @@ impl Bypass {
         }
 
         for (node, source) in &moment.sources {
-            let next = source.pieces.last().map_or(source.part.first_piece, |head| head.number + 1);
+            let next = source.chunks.last().map_or(source.part.first_chunk, |head| head.number + 1);
             if self.avoided.contains(&(*node, next)) {
                 moment.damage_warnings.push(format!(
                     "log chunk {} after backup {} is damaged, so the log of node {} is not read from there on; writes \
                      that only this node had are missing",
-                    layout::piece(*node, next),
+                    layout::chunk(*node, next),
                     moment.manifest.backup,
                     node.0
                 ));
@@ -65,7 +65,7 @@ impl Repository {
         let mut chunks = Vec::from_iter(self.damage().known().await?);
         chunks.retain(|key| key.starts_with(layout::LOGS));
         let damaged = self.damage().confirm(chunks).await?;
-        Ok(self.avoiding(damaged.keys().filter_map(|key| layout::parse_piece(key))))
+        Ok(self.avoiding(damaged.keys().filter_map(|key| layout::parse_chunk(key))))
     }
 
     /// Avoids these log chunks too, except where a plan has fixed the logs.

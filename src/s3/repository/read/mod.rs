@@ -252,25 +252,25 @@ impl TableAt {
     ) -> Result<()> {
         let fetch = |node: NodeId, number: u64| {
             check()?;
-            self.runtime.block_on(self.repository.piece(node, number)).map_err(|error| core_error(&error))
+            self.runtime.block_on(self.repository.chunk(node, number)).map_err(|error| core_error(&error))
         };
         let mut read = |node: NodeId, number: u64| -> Result<()> {
-            let piece = fetch(node, number)?;
-            piece
+            let chunk = fetch(node, number)?;
+            chunk
                 .for_each(|logged| {
                     let is_wanted = logged.record.table() == self.table
                         && logged.record.stamp() <= self.records_through
                         && self.copies.includes(self.moment.point(), node, &logged);
                     if is_wanted { take(logged.record) } else { Ok(()) }
                 })
-                .map_err(|error| error.in_file(Path::new(&piece.head.key()), 0))
+                .map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0))
         };
 
         for (node, source) in self.moment.sources.iter().filter(|(node, _)| nodes.contains(node)) {
             if let Some(runs) = self.moment.findings.lean_runs.get(node) {
                 runs.iter().flat_map(Clone::clone).try_for_each(|number| read(*node, number))?;
             } else {
-                let mut heads = source.pieces.iter().filter(|head| has_records_through(head, self.records_through));
+                let mut heads = source.chunks.iter().filter(|head| has_records_through(head, self.records_through));
                 heads.try_for_each(|head| read(*node, head.number))?;
             }
         }

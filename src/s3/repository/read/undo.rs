@@ -60,16 +60,16 @@ impl UndoSource {
     pub async fn claims(&self, keyspace: &Keyspace, live: &[&Table], through: Stamp) -> Result<Claims> {
         let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
         let chunks = self.repository.log_chunks(&self.moment.manifest, keyspace.id, since, through).await?;
-        let fetches = chunks.into_keys().map(|(node, number)| self.repository.piece(node, number));
-        let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
+        let fetches = chunks.into_keys().map(|(node, number)| self.repository.chunk(node, number));
+        let mut log_chunks = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 
         let mut claims = Claims::default();
         let mut successors: BTreeMap<TableId, TableId> = BTreeMap::new();
         successors.extend(live.iter().map(|table| (table.id, table.id)));
-        while let Some(piece) = pieces.try_next().await? {
+        while let Some(chunk) = log_chunks.try_next().await? {
             // Another undo or rewind may have carried over the rows of an ID that a table has had since the removal.
-            for recorded in &piece.head.states {
-                let state = decoded(&piece.head.key(), ClusterState::decode(recorded.state.clone()))?;
+            for recorded in &chunk.head.states {
+                let state = decoded(&chunk.head.key(), ClusterState::decode(recorded.state.clone()))?;
                 for table in live.iter().filter(|_| state.epoch() > self.moment.state.epoch()) {
                     let version = state.schema().table_named(&keyspace.name, &table.name);
                     if let Some(version) = version.filter(|it| self.moment.state.schema().table(it.id).is_none()) {
@@ -79,11 +79,11 @@ impl UndoSource {
                 }
             }
 
-            let read = piece.for_each(|logged| match successors.get(&logged.record.table()) {
+            let read = chunk.for_each(|logged| match successors.get(&logged.record.table()) {
                 Some(table) => claims.add(*table, &logged.record),
                 None => Ok(()),
             });
-            decoded(&piece.head.key(), read)?;
+            decoded(&chunk.head.key(), read)?;
         }
         Ok(claims)
     }

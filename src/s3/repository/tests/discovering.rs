@@ -26,7 +26,7 @@ async fn clusters_are_found_under_any_prefix_without_listing_their_objects() {
     let bucket = Arc::new(Memory::default());
     let places = [("", 1), ("", 2), ("a/b", 3), ("a/b", 4), ("a/b-2", 5), ("z", 1)];
     for (prefix, id) in places {
-        let key = |number| format!("{prefix}/{}/{}", Uuid::from_u128(id), layout::piece(NodeId(1), number));
+        let key = |number| format!("{prefix}/{}/{}", Uuid::from_u128(id), layout::chunk(NodeId(1), number));
         fill(&bucket, (0..5 * KEYS_PER_PAGE as u64).map(|number| key(number).trim_start_matches('/').to_owned()));
     }
     let other = Uuid::from_u128(9);

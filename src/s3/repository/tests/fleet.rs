@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil_backup::objects::{
-    Index, IndexEntry, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout,
+    Index, IndexEntry, Listed, ListedChunk, ListedPart, LogChunk, LogChunkHead, Manifest, Part, Scope, StoredFile,
+    layout,
 };
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{CreateKeyspace, KeyspaceId, NodeId, Stamp, VnodeBits};
@@ -53,16 +54,16 @@ pub(super) fn with_keyspace(state: &ClusterState, name: &str) -> ClusterState {
 }
 
 /// The header of a chunk that continues the one before.
-pub(super) fn chunk(node: u32, number: u64) -> PieceHead {
-    let told = Stamp(BASE + number as i64 * (DAY_US / CHUNKS as i64));
-    PieceHead {
+pub(super) fn chunk(node: u32, number: u64) -> LogChunkHead {
+    let reported = Stamp(BASE + number as i64 * (DAY_US / CHUNKS as i64));
+    LogChunkHead {
         cluster: CLUSTER,
         node: NodeId(node),
         number,
         from: Position { segment: 1, offset: number - 1 },
         to: Position { segment: 1, offset: number },
-        told,
-        made_at: told,
+        reported,
+        made_at: reported,
         records: 0,
         stamps: None,
         names: ReceivedSets::new(),
@@ -88,7 +89,9 @@ impl Fleet {
             client_address: format!("n{node}:9440"),
         };
         let (vnode_bits, members) = (VnodeBits::new(5).unwrap(), (0..nodes).map(member).collect());
-        let born = birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, level).unwrap();
+        let born =
+            initial_state(&BootstrapRecord { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, level)
+                .unwrap();
         let fleet = Fleet { bucket: Arc::default(), state: with_keyspace(&born, "ks"), nodes };
         let entries = (0..days).map(|today| IndexEntry::of(&fleet.live(today))).collect();
         fleet.put(layout::INDEX, Index { cluster: CLUSTER, entries }.encode());
@@ -104,9 +107,9 @@ impl Fleet {
         self.bucket.put(&format!("{CLUSTER}/{key}"), body);
     }
 
-    pub(super) fn put_chunk(&self, head: PieceHead) {
-        let piece = Piece::new(head, &[], self.state.ring().vnode_bits());
-        self.put(&piece.head.key(), piece.encode());
+    pub(super) fn put_chunk(&self, head: LogChunkHead) {
+        let chunk = LogChunk::new(head, &[], self.state.ring().vnode_bits());
+        self.put(&chunk.head.key(), chunk.encode());
     }
 
     /// Stores the backup and the logs of a day.
@@ -122,18 +125,18 @@ impl Fleet {
             cut: Stamp(day(today).0 + 1),
             state: self.state.encode().into(),
             parts: Vec::new(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             absent: Vec::new(),
         };
         for node in 1..=self.nodes {
             let part = self.part(node, today, manifest.state.clone());
             part.files.iter().for_each(|file| self.put(&file.key(), Bytes::from_static(b"x")));
-            (part.first_piece..part.first_piece + CHUNKS).for_each(|number| self.put_chunk(chunk(node, number)));
+            (part.first_chunk..part.first_chunk + CHUNKS).for_each(|number| self.put_chunk(chunk(node, number)));
             let body = part.encode();
             let object = Listed::of(&body);
             self.put(&part.key(), body);
             manifest.parts.push(ListedPart { node: part.node, object, files: LIVE_FILES, file_bytes: LIVE_FILES });
-            manifest.pieces.push(ListedPiece { node: part.node, number: part.first_piece, object });
+            manifest.chunks.push(ListedChunk { node: part.node, number: part.first_chunk, object });
         }
         self.put(&manifest.key(), manifest.encode());
         manifest
@@ -148,7 +151,7 @@ impl Fleet {
             vnode_bits: self.state.ring().vnode_bits(),
             made_at: day(today),
             position: Position { segment: 1, offset: today * CHUNKS },
-            first_piece: today * CHUNKS + 1,
+            first_chunk: today * CHUNKS + 1,
             highest: day(today),
             tables: vec![TableInfo { id: TABLE, keyspace, label, columns: Vec::new() }],
             files: (0..LIVE_FILES).map(|place| file(node, today * NEW_FILES + place)).collect(),

@@ -3,8 +3,8 @@
 use trefoil_backup::objects::{Absent, FollowedBackup, IndexEntry, RequiredRegions, Scope, restorable};
 
 use super::{
-    Arc, CLUSTER, Call, Faulty, NodeId, Piece, Position, Repository, Stamp, Wanted, When, World, again, layout, state,
-    world,
+    Arc, CLUSTER, Call, Faulty, LogChunk, NodeId, Position, Repository, Stamp, Wanted, When, World, again, layout,
+    state, world,
 };
 
 /// Follows the logs to their ends, and returns the restorable time.
@@ -45,12 +45,12 @@ fn following_reads_each_chunk_once_and_then_costs_one_request_per_log() {
 fn gaps_in_a_quorum_freeze_the_recovery_point_and_make_latest_ask_for_a_choice() {
     let world = world(3, 400);
     for node in [1, 2].map(NodeId) {
-        let listed = world.manifest.pieces.iter().filter(|piece| piece.node == node);
-        let key = layout::piece(node, listed.map(|piece| piece.number).max().unwrap() + 3);
+        let listed = world.manifest.chunks.iter().filter(|chunk| chunk.node == node);
+        let key = layout::chunk(node, listed.map(|chunk| chunk.number).max().unwrap() + 3);
         world.spoil(&key, |bytes| {
-            let mut piece = Piece::decode(&key, &bytes.into()).unwrap();
-            piece.head.from = Position { offset: piece.head.from.offset + 1, ..piece.head.from };
-            Some(piece.encode().to_vec())
+            let mut chunk = LogChunk::decode(&key, &bytes.into()).unwrap();
+            chunk.head.from = Position { offset: chunk.head.from.offset + 1, ..chunk.head.from };
+            Some(chunk.encode().to_vec())
         });
     }
     let frozen = follow(&world, &world.repository, &mut Vec::new());
@@ -74,13 +74,13 @@ fn latest_notices_the_log_of_a_node_that_was_absent_from_the_backup() {
     let world = world(3, 400);
     let mut manifest = world.manifest.clone();
     manifest.parts.pop();
-    manifest.pieces.retain(|piece| piece.node != NodeId(3));
+    manifest.chunks.retain(|chunk| chunk.node != NodeId(3));
     manifest.absent.push(Absent { node: NodeId(3), reason: String::new() });
     world.spoil(&manifest.key(), |_| Some(manifest.encode().to_vec()));
     // The other two archived nothing after the backup.
-    let listed: Vec<String> = manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)).collect();
+    let listed: Vec<String> = manifest.chunks.iter().map(|chunk| layout::chunk(chunk.node, chunk.number)).collect();
     for key in world.keys().iter().filter(|key| !listed.contains(key)) {
-        if layout::parse_piece(key).is_some_and(|(node, _)| node != NodeId(3)) {
+        if layout::parse_chunk(key).is_some_and(|(node, _)| node != NodeId(3)) {
             world.spoil(key, |_| None);
         }
     }

@@ -138,18 +138,18 @@ fn reported(events: &[FollowEvent]) -> Option<Option<Stamp>> {
 /// A world whose nodes have yet to archive the chunks after the backup.
 struct Running {
     world: World,
-    pending: BTreeMap<NodeId, VecDeque<Piece>>,
+    pending: BTreeMap<NodeId, VecDeque<LogChunk>>,
 }
 
 impl Running {
     fn new(seed: u64) -> Running {
         let world = world(seed, 600);
         let listed = listed_keys(&world);
-        let mut pending: BTreeMap<NodeId, VecDeque<Piece>> = BTreeMap::new();
+        let mut pending: BTreeMap<NodeId, VecDeque<LogChunk>> = BTreeMap::new();
         for key in world.keys().into_iter().filter(|key| key.starts_with(layout::LOGS) && !listed.contains(key)) {
             world.spoil(&key, |bytes| {
-                let piece = Piece::decode(&key, &bytes.into()).unwrap();
-                pending.entry(piece.head.node).or_default().push_back(piece);
+                let chunk = LogChunk::decode(&key, &bytes.into()).unwrap();
+                pending.entry(chunk.head.node).or_default().push_back(chunk);
                 None
             });
         }
@@ -166,8 +166,8 @@ impl Running {
 
     /// Archives this many more chunks of each log.
     fn release(&mut self, chunks: usize) {
-        for piece in self.pending.values_mut().flat_map(|log| log.drain(..chunks)) {
-            self.world.bucket.put(&format!("{CLUSTER}/{}", piece.head.key()), piece.encode());
+        for chunk in self.pending.values_mut().flat_map(|log| log.drain(..chunks)) {
+            self.world.bucket.put(&format!("{CLUSTER}/{}", chunk.head.key()), chunk.encode());
         }
     }
 
@@ -177,7 +177,7 @@ impl Running {
         self.latest(&self.world.repository)
     }
 
-    fn next_head(&mut self, node: u32) -> &mut PieceHead {
+    fn next_head(&mut self, node: u32) -> &mut LogChunkHead {
         &mut self.pending.get_mut(&NodeId(node)).unwrap()[0].head
     }
 
@@ -417,7 +417,9 @@ fn with_more_nodes(region: &str) -> ClusterState {
     };
     let members = (0..6).map(member).collect();
     let vnode_bits = VnodeBits::new(3).unwrap();
-    let born = birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
+    let born =
+        initial_state(&BootstrapRecord { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE)
+            .unwrap();
 
     let replication = BTreeMap::from([("eu".to_owned(), 3), (region.to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
@@ -478,13 +480,13 @@ fn restart_history(running: &Running, last: u64) {
     }
     for key in new.keys() {
         let mut bytes = running.wait(new.repository.get(&key));
-        if let Some((_, number)) = layout::parse_piece(&key) {
+        if let Some((_, number)) = layout::parse_chunk(&key) {
             if number > last {
                 continue;
             }
-            let mut piece = Piece::decode(&key, &bytes).unwrap();
-            piece.head.made_at.0 += DAY_US;
-            bytes = piece.encode();
+            let mut chunk = LogChunk::decode(&key, &bytes).unwrap();
+            chunk.head.made_at.0 += DAY_US;
+            bytes = chunk.encode();
         }
         // The backup comes later, so only the logs show the change.
         if !key.starts_with(layout::BACKUPS) && key != layout::INDEX {
@@ -500,7 +502,7 @@ fn a_follower_ends_rather_than_mix_two_histories() {
         let mut rig = running.followed();
         rig.reaches(Some(running.archive(2)), MINUTE);
         for key in running.keys_of(&rig.copy, layout::LOGS) {
-            if is_pruned && layout::parse_piece(&key).unwrap().1 <= last {
+            if is_pruned && layout::parse_chunk(&key).unwrap().1 <= last {
                 running.wait(rig.copy.store().delete(&key));
             }
         }
@@ -532,8 +534,8 @@ fn a_chunk_of_another_history_is_not_copied_between_two_surveys() {
 #[test]
 fn a_follower_does_not_bring_back_the_pruned_log_of_a_retired_node() {
     let running = Running::new(52);
-    for piece in pieces_of(NodeId(4), &state(), &running.world.records[..20], Position::default()) {
-        running.wait(running.world.repository.store().create(&piece.head.key(), piece.encode()));
+    for chunk in chunks_of(NodeId(4), &state(), &running.world.records[..20], Position::default()) {
+        running.wait(running.world.repository.store().create(&chunk.head.key(), chunk.encode()));
     }
     let mut rig = Rig::new(&running.world.bucket, CLUSTER);
     let mut pruned = PruneRecord::default();

@@ -34,7 +34,7 @@ fn a_prune_removes_only_the_index_files_of_expired_backups() {
     let expired = add_index_file(&world, world.manifest.clone(), "a dropped index");
     let kept = add_index_file(&world, second, "a new index of the same SSTable");
 
-    for (id, now) in [(1, Stamp(now_us)), (2, Stamp(now_us + CONDEMNED_US))] {
+    for (id, now) in [(1, Stamp(now_us)), (2, Stamp(now_us + DELETION_DELAY_US))] {
         let rules = Retention { days: Some(7), ..Retention::default() };
         world.runtime.block_on(world.repository.prune(&prune(id, rules), &move || now)).unwrap();
     }

@@ -21,7 +21,7 @@ pub(super) async fn extend(repository: &Repository, now: Stamp) -> u64 {
 /// The objects that a manifest lists, and whose locks end before its own.
 pub(super) async fn exposed(repository: &Repository, backup: Uuid) -> Vec<String> {
     let manifest = repository.manifest(backup).await.unwrap();
-    let mut keys = Vec::from_iter(manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)));
+    let mut keys = Vec::from_iter(manifest.chunks.iter().map(|chunk| layout::chunk(chunk.node, chunk.number)));
     for part in repository.parts(&manifest).await.unwrap() {
         keys.extend(part.files.iter().map(StoredFile::key).chain([part.key()]));
     }
@@ -44,13 +44,13 @@ async fn reuse_first(fleet: &Fleet, today: u64) {
     let parts = repository.parts(&manifest).await.unwrap();
     fleet.bucket.set_now_s(day(today).seconds());
 
-    (manifest.backup, manifest.cut, manifest.pieces) = (backup_of(today), day(today), Vec::new());
+    (manifest.backup, manifest.cut, manifest.chunks) = (backup_of(today), day(today), Vec::new());
     for (listed, mut part) in manifest.parts.iter_mut().zip(parts) {
-        (part.backup, part.first_piece) = (manifest.backup, today * fleet::CHUNKS + 1);
-        fleet.put_chunk(fleet::chunk(part.node.0, part.first_piece));
+        (part.backup, part.first_chunk) = (manifest.backup, today * fleet::CHUNKS + 1);
+        fleet.put_chunk(fleet::chunk(part.node.0, part.first_chunk));
         fleet.put(&part.key(), part.encode());
         listed.object = Listed::of(&part.encode());
-        manifest.pieces.push(ListedPiece { node: part.node, number: part.first_piece, object: listed.object });
+        manifest.chunks.push(ListedChunk { node: part.node, number: part.first_chunk, object: listed.object });
     }
 
     fleet.bucket.set_now_s(day(today).seconds() + 60);
@@ -157,7 +157,7 @@ async fn only_log_chunks_from_before_the_manifest_are_extended() {
     }
 
     extend(&repository, day(1)).await;
-    let chunk_s = async |number| until_s(&repository, &layout::piece(NodeId(1), number)).await;
+    let chunk_s = async |number| until_s(&repository, &layout::chunk(NodeId(1), number)).await;
     assert_eq!(chunk_s(first - 1).await, 0, "no locked backup needs it");
     assert_eq!(chunk_s(first + 1).await, until_s(&repository, &layout::backup(backup_of(1))).await);
     assert_eq!(chunk_s(first + 2).await, day(1).seconds() + 90 + RETENTION_S);

@@ -36,7 +36,7 @@ fn no_flipped_bit_hides_a_backup_and_a_newer_format_is_refused() {
 
 #[test]
 fn a_backup_that_a_prune_has_given_up_does_not_return() {
-    for lost in [PRUNED, layout::CONDEMNED] {
+    for lost in [PRUNED, layout::DELETION_LISTS] {
         let world = world(8, 60);
         let second = add_second(&world, 40);
         let now = Stamp(second.cut.0 + DAY_US);
@@ -50,8 +50,8 @@ fn a_backup_that_a_prune_has_given_up_does_not_return() {
         }
         assert_eq!(listed(&world), [second.backup], "without {lost}");
 
-        run(2, Stamp(now.0 + CONDEMNED_US)).unwrap();
-        run(3, Stamp(now.0 + 2 * CONDEMNED_US)).unwrap();
+        run(2, Stamp(now.0 + DELETION_DELAY_US)).unwrap();
+        run(3, Stamp(now.0 + 2 * DELETION_DELAY_US)).unwrap();
         assert!(!world.keys().contains(&world.manifest.key()));
         assert_eq!(Index::decode(&stored(&world, layout::INDEX).into()).unwrap().entries, [IndexEntry::of(&second)]);
 

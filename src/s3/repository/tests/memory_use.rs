@@ -45,7 +45,7 @@ async fn crowded(nodes: u32) -> Repository {
         fleet.put(&part.key(), part.encode());
     }
 
-    manifest.pieces.clear();
+    manifest.chunks.clear();
     fleet.put(&manifest.key(), manifest.encode());
     repository
 }
@@ -109,7 +109,7 @@ async fn a_mirror_holds_an_outline_of_each_backup_but_not_its_objects() {
 #[test]
 fn passes_of_one_file_give_the_same_results() {
     let mut world = world(12, 80);
-    world.bucket.put(&format!("{CLUSTER}/{}.tmp", layout::piece(NodeId(1), 3)), Bytes::from_static(b"not ours"));
+    world.bucket.put(&format!("{CLUSTER}/{}.tmp", layout::chunk(NodeId(1), 3)), Bytes::from_static(b"not ours"));
     let empty = || Repository::new(Arc::new(Memory::default()), CLUSTER);
     let in_one_pass = mirror(&world, &empty()).unwrap();
     assert_eq!(in_one_pass.copied.0, world.keys().len() as u64 - 3, "all but that, the manifest and the index");
@@ -133,7 +133,7 @@ fn passes_of_one_file_give_the_same_results() {
 #[test]
 fn a_mirror_leaves_out_a_backup_whose_listed_chunk_is_missing() {
     let world = world(12, 40);
-    let key = layout::piece(NodeId(2), 3);
+    let key = layout::chunk(NodeId(2), 3);
     world.spoil(&key, |_| None);
 
     let copy = Repository::new(Arc::new(Memory::default()), CLUSTER);
@@ -165,7 +165,7 @@ fn wide_write(world: &World, key: &PartitionKey, number: u64, count: u64) -> Che
         });
     }
 
-    let name = MutationName { origin: NodeId(1), incarnation: 5, sequence: number + 1 };
+    let name = MutationId { origin: NodeId(1), incarnation: 5, sequence: number + 1 };
     CheckedRecord::encode(RecordKind::Named(name), world.table.keyspace, Stamp(at), &mutation)
 }
 
@@ -178,8 +178,8 @@ fn a_partition_that_exceeds_a_run_is_read_in_passes() {
         let mut world = world(12, 40);
         world.records = (0..count).map(|number| wide_write(&world, &key, number, count)).collect();
         for part in world.runtime.block_on(world.repository.parts(&world.manifest)).unwrap() {
-            for piece in pieces_of(part.node, &state(), &world.records, part.position) {
-                world.bucket.put(&format!("{CLUSTER}/{}", piece.head.key()), piece.encode());
+            for chunk in chunks_of(part.node, &state(), &world.records, part.position) {
+                world.bucket.put(&format!("{CLUSTER}/{}", chunk.head.key()), chunk.encode());
             }
         }
         let at = world.records.last().unwrap().stamp();
@@ -212,13 +212,13 @@ fn a_row_with_many_updates_takes_the_memory_of_a_run() {
         let cell = Cell { timestamp: Timestamp(at), kind: CellKind::Live(vec![number as u8; bytes].into()) };
         let row = Row { cells: vec![(column, cell)], ..Row::default() };
         let mutation = Mutation { rows: vec![(clustering.clone(), row)], ..Mutation::new(TABLE, key.clone()) };
-        let name = MutationName { origin: NodeId(1), incarnation: 5, sequence: number + 1 };
+        let name = MutationId { origin: NodeId(1), incarnation: 5, sequence: number + 1 };
         CheckedRecord::encode(RecordKind::Named(name), world.table.keyspace, Stamp(at), &mutation)
     };
     world.records = (0..2_000).map(write).collect();
     for part in world.runtime.block_on(world.repository.parts(&world.manifest)).unwrap() {
-        for piece in pieces_of(part.node, &state(), &world.records, part.position) {
-            world.bucket.put(&format!("{CLUSTER}/{}", piece.head.key()), piece.encode());
+        for chunk in chunks_of(part.node, &state(), &world.records, part.position) {
+            world.bucket.put(&format!("{CLUSTER}/{}", chunk.head.key()), chunk.encode());
         }
     }
 

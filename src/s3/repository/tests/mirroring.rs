@@ -48,14 +48,14 @@ async fn a_clone_is_not_mirrored_into_a_pruned_mirror_of_its_original() {
     let clone = Fleet::new(3, 0);
     for node in 1..=3 {
         original.put_chunk(chunk(node, 5 * CHUNKS));
-        clone.put_chunk(PieceHead { made_at: day(6), ..chunk(node, 1) });
+        clone.put_chunk(LogChunkHead { made_at: day(6), ..chunk(node, 1) });
     }
     let copy = Repository::new(original.bucket.clone(), CLUSTER);
     let run = Mirror { id: Uuid::from_u128(0x111), clock: &|| day(6), progress: &|_, _| {} };
 
     let error = Repository::new(clone.bucket.clone(), CLUSTER).mirror(&copy, &run).await.unwrap_err();
     assert!(error.is_conflict() && error.reason.contains("a clone of this cluster"), "{error}");
-    assert_eq!(copy.pieces(NodeId(1), 1).await.unwrap(), [5 * CHUNKS]);
+    assert_eq!(copy.chunks(NodeId(1), 1).await.unwrap(), [5 * CHUNKS]);
 }
 
 /// A prune of the copy removed what a run of mirror had seen there, and that listed it afterwards.
@@ -105,15 +105,15 @@ fn a_mirror_goes_on_where_it_stopped_and_is_restored_from_alone() {
 #[test]
 fn a_mirror_has_the_log_of_a_node_without_a_part() {
     let world = world(12, 40);
-    let pieces = pieces_of(NodeId(4), &state(), &world.records, Position::default());
-    for piece in &pieces {
-        let created = world.runtime.block_on(world.repository.store().create(&piece.head.key(), piece.encode()));
+    let chunks = chunks_of(NodeId(4), &state(), &world.records, Position::default());
+    for chunk in &chunks {
+        let created = world.runtime.block_on(world.repository.store().create(&chunk.head.key(), chunk.encode()));
         assert_eq!(created.unwrap(), Creation::New);
     }
 
     let copy = Repository::new(Arc::new(Memory::default()), CLUSTER);
     mirror(&world, &copy).unwrap();
-    assert_eq!(world.runtime.block_on(copy.pieces(NodeId(4), 1)).unwrap().len(), pieces.len());
+    assert_eq!(world.runtime.block_on(copy.chunks(NodeId(4), 1)).unwrap().len(), chunks.len());
 }
 
 #[test]

@@ -38,17 +38,18 @@ use bytes::Bytes;
 use tokio::runtime::{Builder as RuntimeBuilder, Runtime};
 use trefoil_backup::objects::mark::Retention;
 use trefoil_backup::objects::{
-    Chain, Index, IndexEntry, Lease, Listed, ListedPart, ListedPiece, Manifest, Part, Piece, PieceHead, Scope, StateAt,
-    StoredFile, layout,
+    Chain, Index, IndexEntry, Lease, Listed, ListedChunk, ListedPart, LogChunk, LogChunkHead, Manifest, Part, Scope,
+    StateAt, StoredFile, layout,
 };
 use trefoil_meta::metadata::{
-    Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, birth_at, encode_table,
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, encode_table,
+    initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, EncodedRow, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Deletion, Direction,
-    Fragment, KeyspaceId, Merge, Mutation, MutationName, NodeId, PartitionKey, Row, ScanRange, Slice, Stamp, Stream,
+    Fragment, KeyspaceId, Merge, Mutation, MutationId, NodeId, PartitionKey, Row, ScanRange, Slice, Stamp, Stream,
     Table, TableId, TableOptions, Timestamp, TokenRange, Type, VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
@@ -93,7 +94,8 @@ fn state() -> ClusterState {
     let members = ["a", "b", "c"].map(member).into();
     let vnode_bits = VnodeBits::new(3).unwrap();
     let state =
-        birth_at(&Birth { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
+        initial_state(&BootstrapRecord { cluster: CLUSTER, name: "demo".to_owned(), vnode_bits, members }, Level::ONE)
+            .unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
     let (state, verdict) = apply(&state, Epoch { generation: 0, index: 2 }, &Entry::from(keyspace));
@@ -152,7 +154,7 @@ fn gone(table: &Table) -> CheckedRecord {
             break Mutation { key: PartitionKey::from_bytes(Bytes::from_static(b"gone")), ..mutation };
         }
     };
-    let name = MutationName { origin: NodeId(1), incarnation: 9, sequence: 1 };
+    let name = MutationId { origin: NodeId(1), incarnation: 9, sequence: 1 };
     CheckedRecord::encode(RecordKind::Named(name), table.keyspace, Stamp(stamp), &mutation)
 }
 
@@ -170,7 +172,7 @@ fn world(seed: u64, count: usize) -> World {
         let origin = NodeId(1 + random.below(3) as u32);
         let sequence: &mut u64 = sequences.entry((origin, bits.vnode(mutation.key.token()))).or_default();
         *sequence += 1;
-        let name = MutationName { origin, incarnation: 1, sequence: *sequence };
+        let name = MutationId { origin, incarnation: 1, sequence: *sequence };
         let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, Stamp(stamp), &mutation);
         let misses = (random.below(3) == 0).then(|| NodeId(1 + random.below(3) as u32));
         let reached = logs.iter_mut().filter(|log| Some(log.node) != misses);
@@ -193,11 +195,11 @@ fn world(seed: u64, count: usize) -> World {
         let (part, files) = part_of(log.node, backup, &state, &table, before);
         files.into_iter().for_each(|(key, bytes)| put(&key, bytes));
         let begin = Position { offset: part.position.offset - 1, ..part.position };
-        let pieces = pieces_of(log.node, &state, &after, begin);
-        pieces.iter().for_each(|piece| put(&piece.head.key(), piece.encode()));
+        let chunks = chunks_of(log.node, &state, &after, begin);
+        chunks.iter().for_each(|chunk| put(&chunk.head.key(), chunk.encode()));
         put(&part.key(), part.encode());
         heads.push(
-            pieces.into_iter().map(|piece| (piece.head.clone(), Listed::of(&piece.encode()))).collect::<Vec<_>>(),
+            chunks.into_iter().map(|chunk| (chunk.head.clone(), Listed::of(&chunk.encode()))).collect::<Vec<_>>(),
         );
         parts.push(part);
     }
@@ -212,17 +214,17 @@ fn world(seed: u64, count: usize) -> World {
         cut,
         state: state.encode().into(),
         parts: Vec::new(),
-        pieces: Vec::new(),
+        chunks: Vec::new(),
         absent: Vec::new(),
     };
     for (part, heads) in parts.iter().zip(heads) {
         let object = Listed::of(&part.encode());
         let (files, file_bytes) = (part.files.len() as u64, part.bytes());
         manifest.parts.push(ListedPart { node: part.node, object, files, file_bytes });
-        let only: Vec<PieceHead> = heads.iter().map(|(head, _)| head.clone()).collect();
-        let Chain { pieces } = Chain::of(part, &only, cut).unwrap();
-        let listed = heads[..pieces].iter().map(|(head, object)| (head.number, *object));
-        manifest.pieces.extend(listed.map(|(number, object)| ListedPiece { node: part.node, number, object }));
+        let only: Vec<LogChunkHead> = heads.iter().map(|(head, _)| head.clone()).collect();
+        let Chain { chunks } = Chain::of(part, &only, cut).unwrap();
+        let listed = heads[..chunks].iter().map(|(head, object)| (head.number, *object));
+        manifest.chunks.extend(listed.map(|(number, object)| ListedChunk { node: part.node, number, object }));
     }
     put(&manifest.key(), manifest.encode());
     put(layout::INDEX, Index { cluster: CLUSTER, entries: vec![IndexEntry::of(&manifest)] }.encode());
@@ -285,7 +287,7 @@ fn part_of(
         vnode_bits: bits,
         made_at: Stamp(BASE),
         position: Position { segment: 1, offset: records.len() as u64 + 1 },
-        first_piece: 3,
+        first_chunk: 3,
         highest: records.last().map_or(Stamp(0), CheckedRecord::stamp),
         tables: vec![TableInfo { id: table.id, keyspace: table.keyspace, label, columns }],
         files: stored,
@@ -297,20 +299,20 @@ fn part_of(
 }
 
 /// Pieces of seven records, and one at the end that is empty.
-fn pieces_of(node: NodeId, state: &ClusterState, records: &[CheckedRecord], begin: Position) -> Vec<Piece> {
+fn chunks_of(node: NodeId, state: &ClusterState, records: &[CheckedRecord], begin: Position) -> Vec<LogChunk> {
     let mut from = begin;
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for (at, some) in records.chunks(7).chain([&records[records.len()..]]).enumerate() {
         let to = Position { offset: from.offset + some.len() as u64, ..from };
-        let told = some.last().map_or(Stamp(BASE + 100 * DAY_US), CheckedRecord::stamp);
-        let head = PieceHead {
+        let reported = some.last().map_or(Stamp(BASE + 100 * DAY_US), CheckedRecord::stamp);
+        let head = LogChunkHead {
             cluster: CLUSTER,
             node,
             number: 3 + at as u64,
             from,
             to,
-            told,
-            made_at: told,
+            reported,
+            made_at: reported,
             records: 0,
             stamps: None,
             names: ReceivedSets::new(),
@@ -318,10 +320,10 @@ fn pieces_of(node: NodeId, state: &ClusterState, records: &[CheckedRecord], begi
         };
         let end = |at| Position { offset: from.offset + at, ..from };
         let logged = (1..).map(end).zip(some.iter().cloned()).map(|(end, record)| Logged { end, record });
-        pieces.push(Piece::new(head, &logged.collect::<Vec<_>>(), state.ring().vnode_bits()));
+        chunks.push(LogChunk::new(head, &logged.collect::<Vec<_>>(), state.ring().vnode_bits()));
         from = to;
     }
-    pieces
+    chunks
 }
 
 fn memtable(records: &[CheckedRecord]) -> Arc<Memtable> {
@@ -384,8 +386,8 @@ impl World {
 fn listed_keys(world: &World) -> BTreeSet<String> {
     let parts = world.runtime.block_on(world.repository.parts(&world.manifest)).unwrap();
     let files = parts.iter().flat_map(|part| part.files.iter().map(StoredFile::key));
-    let pieces = world.manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number));
-    files.chain(pieces).chain(parts.iter().map(Part::key)).chain([world.manifest.key()]).collect()
+    let chunks = world.manifest.chunks.iter().map(|chunk| layout::chunk(chunk.node, chunk.number));
+    files.chain(chunks).chain(parts.iter().map(Part::key)).chain([world.manifest.key()]).collect()
 }
 
 fn prune(id: u128, retention: Retention) -> Prune {
@@ -398,10 +400,10 @@ fn add_second(world: &World, days: i64) -> Manifest {
     second.backup = Uuid::from_u128(0xb2);
     second.cut = Stamp(second.cut.0 + days * DAY_US);
     second.parts.truncate(1);
-    second.pieces.clear();
+    second.chunks.clear();
     let mut part = world.runtime.block_on(world.repository.parts(&world.manifest)).unwrap().remove(0);
     part.backup = second.backup;
-    part.first_piece = 6;
+    part.first_chunk = 6;
     second.parts[0].object = Listed::of(&part.encode());
     let store = world.repository.store();
     world.runtime.block_on(store.create(&part.key(), part.encode())).unwrap();

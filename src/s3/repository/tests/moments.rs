@@ -86,9 +86,10 @@ fn a_keyspace_that_is_dropped_at_the_end_of_one_log_still_limits_the_latest_time
     verdict.unwrap();
     let key = last(1);
     world.spoil(&key, |bytes| {
-        let mut piece = Piece::decode(&key, &bytes.into()).unwrap();
-        piece.head.states = vec![StateAt { applied_at: Stamp(piece.head.told.0 + 1), state: dropped.encode().into() }];
-        Some(piece.encode().to_vec())
+        let mut chunk = LogChunk::decode(&key, &bytes.into()).unwrap();
+        chunk.head.states =
+            vec![StateAt { applied_at: Stamp(chunk.head.reported.0 + 1), state: dropped.encode().into() }];
+        Some(chunk.encode().to_vec())
     });
 
     assert_eq!(latest(), reached_by_quorum);
@@ -107,7 +108,7 @@ fn the_cut_of_a_backup_is_reached_without_a_listing() {
     let repository = Repository::new(store.clone(), CLUSTER);
     let Manifest { cut, backup, .. } = world.manifest;
     let moment = world.runtime.block_on(repository.moment(cut, backup)).unwrap();
-    assert!(moment.sources.values().all(|source| !source.pieces.is_empty()));
+    assert!(moment.sources.values().all(|source| !source.chunks.is_empty()));
     let calls = store.take_calls();
     assert!(calls.iter().all(|(call, _)| *call == Call::Get), "{calls:?}");
 }
@@ -162,14 +163,14 @@ fn a_table_that_was_loaded_after_the_backup_is_not_restored_from_it() {
     verdict.unwrap();
     let (after, verdict) = apply(&during, Epoch { generation: 0, index: 5 }, &Entry::Restored(restore));
     verdict.unwrap();
-    let key = layout::piece(NodeId(1), 3);
+    let key = layout::chunk(NodeId(1), 3);
     let at = world.records.last().unwrap().stamp();
     let learned = |when: i64| {
         world.spoil(&key, |bytes| {
-            let mut piece = Piece::decode(&key, &bytes.into()).unwrap();
+            let mut chunk = LogChunk::decode(&key, &bytes.into()).unwrap();
             let known = |state: &ClusterState| StateAt { applied_at: Stamp(when), state: state.encode().into() };
-            piece.head.states = vec![known(&during), known(&after)];
-            Some(piece.encode().to_vec())
+            chunk.head.states = vec![known(&during), known(&after)];
+            Some(chunk.encode().to_vec())
         });
         world.runtime.block_on(world.repository.moment_of(&Wanted::All, When::At(at), None)).unwrap()
     };
@@ -232,7 +233,7 @@ fn all_copies_are_read_where_a_replica_was_gone_by_then() {
     let gone = [1, 2, 3].map(NodeId).into_iter().find(|node| !moment.copies(slice).contains(node)).unwrap();
     let source = moment.sources.remove(&gone).unwrap();
     assert_eq!(moment.copies(slice).len(), 2, "it has no part");
-    let ended = Source { pieces: source.pieces[..1].to_vec(), ..source };
+    let ended = Source { chunks: source.chunks[..1].to_vec(), ..source };
     moment.sources.insert(gone, ended);
     assert_eq!(moment.copies(slice).len(), 3, "its log ended long before");
 }
@@ -241,9 +242,9 @@ fn all_copies_are_read_where_a_replica_was_gone_by_then() {
 #[test]
 fn nobody_is_read_who_has_nothing_of_a_vnode() {
     let (mut moment, slices) = last_moment(&world(14, 100));
-    let Source { part, pieces, .. } = &moment.sources[&NodeId(1)];
+    let Source { part, chunks, .. } = &moment.sources[&NodeId(1)];
     let part = Part { node: NodeId(9), received: ReceivedSets::new(), ..part.clone() };
-    let stranger = Source { part, pieces: pieces.clone(), names: ReceivedSets::new() };
+    let stranger = Source { part, chunks: chunks.clone(), names: ReceivedSets::new() };
     moment.sources.insert(NodeId(9), stranger);
     assert_eq!(moment.copies(slices[&3]).len(), 3);
 }
@@ -277,7 +278,7 @@ fn a_moment_is_the_same_again_whatever_comes_meanwhile() {
 #[test]
 fn what_pieces_tell_is_held_once() {
     let (moment, _) = last_moment(&world(14, 100));
-    let mut heads = moment.sources.values().flat_map(|source| &source.pieces);
+    let mut heads = moment.sources.values().flat_map(|source| &source.chunks);
     assert!(heads.all(|head| head.names.is_empty() && head.states.is_empty()));
     assert!(moment.sources.values().all(|source| source.names != source.part.received));
 }

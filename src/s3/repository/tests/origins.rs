@@ -68,7 +68,8 @@ fn born(cluster: Uuid, zones: &[&str]) -> ClusterState {
         client_address: format!("n{number}:9440"),
     };
     let (members, vnode_bits) = (zones.iter().enumerate().map(member).collect(), VnodeBits::new(4).unwrap());
-    let state = birth_at(&Birth { cluster, name: "later".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
+    let state =
+        initial_state(&BootstrapRecord { cluster, name: "later".to_owned(), vnode_bits, members }, Level::ONE).unwrap();
     let replication = BTreeMap::from([("eu".to_owned(), 3)]);
     let keyspace = CreateKeyspace { name: "ks".to_owned(), replication, if_not_exists: false };
     after(&after(&state, Entry::from(keyspace)), Entry::LevelRaised(Level::THREE))
@@ -95,7 +96,8 @@ impl History {
             tables: vec![v1::RestoreTable { source: id(self.table.0), table: id(table.0) }],
             ..v1::RestoreOrder::default()
         };
-        let logs = moment.logs().into_iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece });
+        let logs =
+            moment.logs().into_iter().map(|(node, last_chunk)| v1::RestoreLog { node: node.0, last_piece: last_chunk });
         let record = v1::RestoreRecord { order: Some(order), logs: logs.collect(), ..v1::RestoreRecord::default() };
         record.encode_to_vec().into()
     }
@@ -122,8 +124,8 @@ impl History {
 
         let (repository, backup) = (Repository::new(bucket.clone(), cluster), Uuid::from_u128(0xb7));
         let put = |key: &str, bytes: Bytes| bucket.put(&format!("{cluster}/{key}"), bytes);
-        let (state, parts, pieces) = (done.encode().into(), Vec::new(), Vec::new());
-        let mut manifest = Manifest { cluster, backup, cut: at, state, parts, pieces, ..world.manifest.clone() };
+        let (state, parts, chunks) = (done.encode().into(), Vec::new(), Vec::new());
+        let mut manifest = Manifest { cluster, backup, cut: at, state, parts, chunks, ..world.manifest.clone() };
         for node in done.ring().data_nodes().map(|node| node.id) {
             let (state, flushed, logged) =
                 if loaded(&done, node) { (&done, &purged[..], &own[..0]) } else { (&during, &own[..0], &own[..]) };
@@ -135,11 +137,11 @@ impl History {
             put(&part.key(), part.encode());
             let (object, files, file_bytes) = (Listed::of(&part.encode()), part.files.len() as u64, part.bytes());
             manifest.parts.push(ListedPart { node, object, files, file_bytes });
-            for mut piece in pieces_of(node, &done, logged, part.position) {
-                piece.head.cluster = cluster;
-                put(&piece.head.key(), piece.encode());
-                let object = Listed::of(&piece.encode());
-                manifest.pieces.push(ListedPiece { node, number: piece.head.number, object });
+            for mut chunk in chunks_of(node, &done, logged, part.position) {
+                chunk.head.cluster = cluster;
+                put(&chunk.head.key(), chunk.encode());
+                let object = Listed::of(&chunk.encode());
+                manifest.chunks.push(ListedChunk { node, number: chunk.head.number, object });
             }
         }
         put(&manifest.key(), manifest.encode());
@@ -199,7 +201,7 @@ fn writes(table: &Table, since: Stamp) -> Vec<CheckedRecord> {
             mutation = Mutation::new(table.id, key);
             mutation.deletion = Some(Deletion { timestamp: Timestamp(at), ldt_s: at / 1_000_000 });
         }
-        let name = MutationName { origin: NodeId(1), incarnation: 2, sequence: number as u64 + 1 };
+        let name = MutationId { origin: NodeId(1), incarnation: 2, sequence: number as u64 + 1 };
         CheckedRecord::encode(RecordKind::Named(name), table.keyspace, Stamp(at), &mutation)
     };
     (0..25).map(record).collect()
@@ -274,7 +276,7 @@ fn a_following_mirror_is_restorable_only_once_it_has_the_origin() {
 fn prune_first(world: &World, before: impl FnOnce(Stamp)) {
     let now = Stamp(add_second(world, 40).cut.0 + DAY_US);
     before(now);
-    for (id, now) in [(1, now), (2, Stamp(now.0 + CONDEMNED_US))] {
+    for (id, now) in [(1, now), (2, Stamp(now.0 + DELETION_DELAY_US))] {
         let run = prune(id, Retention { days: Some(7), ..Retention::default() });
         world.runtime.block_on(world.repository.prune(&run, &move || now)).unwrap();
     }
@@ -309,7 +311,7 @@ fn an_origin_is_locked_only_while_a_locked_backup_needs_it() {
 
             assert_eq!(until_s(&first.repository, &world.manifest.key()).await, expected_s);
             for (node, last) in first.repository.moment(first.at, first.backup).await.unwrap().logs() {
-                assert_eq!(until_s(&first.repository, &layout::piece(node, last)).await, expected_s);
+                assert_eq!(until_s(&first.repository, &layout::chunk(node, last)).await, expected_s);
             }
             assert!(is_loaded || exposed(&first.repository, first.backup).await.is_empty());
         });
@@ -371,7 +373,7 @@ fn a_damaged_log_chunk_of_an_origin_is_refused_until_it_is_skipped() {
     let history = History { at: Stamp(world.manifest.cut.0 + STEP), ..History::first(&world) };
     let has_records =
         |number| world.runtime.block_on(world.repository.head(NodeId(1), number)).unwrap().stamps.is_some();
-    let numbers = world.runtime.block_on(world.repository.pieces(NodeId(1), 1)).unwrap();
+    let numbers = world.runtime.block_on(world.repository.chunks(NodeId(1), 1)).unwrap();
     let last = numbers.into_iter().rfind(|number| has_records(*number)).unwrap();
     let mut record = v1::RestoreRecord::decode(history.plan(&world, TABLE)).unwrap();
     let runs = vec![v1::SalvagedRun { node: 1, first: last, last }];
@@ -380,7 +382,7 @@ fn a_damaged_log_chunk_of_an_origin_is_refused_until_it_is_skipped() {
     let marker = LoadMarker { cluster: CLUSTER, restore, epoch, plan: record.encode_to_vec().into() };
     world.bucket.put(&format!("{CLUSTER}/{}", marker.key()), marker.encode());
 
-    let key = layout::piece(NodeId(1), last);
+    let key = layout::chunk(NodeId(1), last);
     flip_last_byte(&world, &key);
     world.runtime.block_on(async {
         assert!(world.repository.damage().update(&key).await.unwrap());
@@ -403,7 +405,7 @@ fn a_damaged_log_chunk_that_straddles_the_time_of_an_origin_can_be_skipped() {
     let world = world(3, 100);
     let mut first = History::first(&world);
     let moment = world.runtime.block_on(world.repository.moment(first.at, first.backup)).unwrap();
-    let heads = &moment.sources[&NodeId(1)].pieces;
+    let heads = &moment.sources[&NodeId(1)].chunks;
     let head = heads.iter().rfind(|head| head.stamps.is_some_and(|(lowest, highest)| lowest < highest)).unwrap();
     first.at = Stamp(head.stamps.unwrap().1.0 - 1);
     let second = first.restored(&world, (&world.bucket, THREE), |_, _| false);

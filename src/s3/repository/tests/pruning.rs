@@ -23,14 +23,14 @@ fn what_goes_is_condemned_waits_and_goes_then() {
     let index = world.runtime.block_on(world.repository.index()).unwrap();
     assert_eq!(index.entries.iter().map(|entry| entry.backup).collect::<Vec<_>>(), [second.backup]);
 
-    let early = run(2, Stamp(now.0 + CONDEMNED_US - 1)).unwrap();
+    let early = run(2, Stamp(now.0 + DELETION_DELAY_US - 1)).unwrap();
     assert_eq!(early.removed, (0, 0));
-    let last = run(3, Stamp(now.0 + CONDEMNED_US)).unwrap();
+    let last = run(3, Stamp(now.0 + DELETION_DELAY_US)).unwrap();
     assert_eq!(last.removed.0 as usize, look.marks.unneeded.len());
     let left = world.keys();
     assert!(look.marks.unneeded.iter().all(|seen| !left.contains(&seen.key)));
     assert!(left.contains(&second.key()) && left.contains(&stranger.to_owned()));
-    assert!(!left.iter().any(|key| key.starts_with(layout::CONDEMNED)), "{left:?}");
+    assert!(!left.iter().any(|key| key.starts_with(layout::DELETION_LISTS)), "{left:?}");
 }
 
 /// A backup that was under way used an object of one that was pruned; it completed, and the object was missing.
@@ -44,7 +44,7 @@ fn b080_what_is_needed_again_when_its_time_has_come_stays() {
     run(1, now).unwrap();
     // It began before the publication, and completes after it: with all the objects that are condemned by now.
     let third = again(&world, 0xb3, Stamp(now.0 + 1), Scope::All);
-    let later = Stamp(now.0 + CONDEMNED_US);
+    let later = Stamp(now.0 + DELETION_DELAY_US);
     let pruned = run(2, later).unwrap();
     assert!(pruned.removed.0 > 0, "the manifest and the parts of the first one");
     let quick = world.runtime.block_on(world.repository.verify(third.backup, Thoroughness::Bytes, &|_, _| {})).unwrap();
@@ -67,13 +67,13 @@ fn b080_a_backup_that_is_restored_from_stays_until_that_is_over() {
         let held = world.repository.hold(Uuid::from_u128(0xe5), world.manifest.backup, until);
         world.runtime.block_on(held).unwrap();
     };
-    let later = Stamp(now.0 + 2 * CONDEMNED_US);
+    let later = Stamp(now.0 + 2 * DELETION_DELAY_US);
     hold(now);
     hold(Stamp(later.0 + 1));
     assert_eq!(run(2, later).removed.0, 0);
     assert_eq!(world.verify(Thoroughness::Bytes), []);
     run(3, Stamp(later.0 + 1));
-    assert!(run(4, Stamp(later.0 + 1 + CONDEMNED_US)).removed.0 > 0);
+    assert!(run(4, Stamp(later.0 + 1 + DELETION_DELAY_US)).removed.0 > 0);
     assert!(!world.keys().contains(&world.manifest.key()));
 }
 
@@ -83,7 +83,7 @@ fn a_run_that_stops_anywhere_is_gone_on_with_by_the_next() {
         let world = world(10, 40);
         let second = add_second(&world, 40);
         let now = Stamp(second.cut.0 + DAY_US);
-        let later = Stamp(now.0 + CONDEMNED_US);
+        let later = Stamp(now.0 + DELETION_DELAY_US);
         let rules = Retention { days: Some(7), ..Retention::default() };
         world.runtime.block_on(world.repository.prune(&prune(1, rules.clone()), &move || now)).unwrap();
         let repository = Repository::new(failing(world.bucket.clone(), Call::Delete, fails_at), CLUSTER);
@@ -113,7 +113,7 @@ fn a_prune_that_was_held_up_for_long_removes_nothing_more() {
     let world = world(21, 60);
     let second = add_second(&world, 40);
     let now = Stamp(second.cut.0 + DAY_US);
-    let later = Stamp(now.0 + CONDEMNED_US);
+    let later = Stamp(now.0 + DELETION_DELAY_US);
     let rules = Retention { days: Some(7), ..Retention::default() };
     world.runtime.block_on(world.repository.prune(&prune(1, rules.clone()), &move || now)).unwrap();
     let deletions = Arc::new(AtomicU64::new(0));

@@ -11,13 +11,13 @@ fn truncate(world: &World, node: u32, applied_at: Stamp) {
     let entry = Entry::TruncateTable { id: TableId(Uuid::from_u128(0x7b)), table };
     let (truncated, verdict) = apply(&state(), Epoch { generation: 0, index: 4 }, &entry);
     verdict.unwrap();
-    for key in world.keys().into_iter().filter(|key| layout::parse_piece(key).is_some_and(|(of, _)| of.0 == node)) {
+    for key in world.keys().into_iter().filter(|key| layout::parse_chunk(key).is_some_and(|(of, _)| of.0 == node)) {
         world.spoil(&key, |bytes| {
-            let mut piece = Piece::decode(&key, &bytes.into()).unwrap();
-            if piece.head.told >= applied_at {
-                piece.head.states = vec![StateAt { applied_at, state: truncated.encode().into() }];
+            let mut chunk = LogChunk::decode(&key, &bytes.into()).unwrap();
+            if chunk.head.reported >= applied_at {
+                chunk.head.states = vec![StateAt { applied_at, state: truncated.encode().into() }];
             }
-            Some(piece.encode().to_vec())
+            Some(chunk.encode().to_vec())
         });
     }
 }
@@ -85,7 +85,7 @@ fn nothing_waits_for_the_log_of_a_replaced_node() {
         truncate(&world, 1, Stamp(BASE + 130 * STEP + 1));
         let mut manifest = world.manifest.clone();
         manifest.parts.retain(|part| has_node_2 || part.node != NodeId(2));
-        manifest.pieces.retain(|piece| has_node_2 || piece.node != NodeId(2));
+        manifest.chunks.retain(|chunk| has_node_2 || chunk.node != NodeId(2));
         world.spoil(&manifest.key(), |_| Some(manifest.encode().to_vec()));
         if is_replaced {
             replace_node_3(&world);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use trefoil_backup::objects::mark::Retention;
-use trefoil_backup::objects::{Condemned, PieceHead, StateAt, layout};
+use trefoil_backup::objects::{DeletionList, LogChunkHead, StateAt, layout};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp, Vnode};
 use trefoil_storage::commitlog::Position;
@@ -18,7 +18,7 @@ use super::slow::Slow;
 use super::{CLUSTER, TABLE, failing, prune};
 use crate::repository::prune::Bounds;
 use crate::repository::prune::lease::LEASE_US;
-use crate::repository::{BadFile, CONDEMNED_US, FileCounts, Prune, Repository, Wanted, When};
+use crate::repository::{BadFile, DELETION_DELAY_US, FileCounts, Prune, Repository, Wanted, When};
 use crate::{Call, Faulty};
 
 pub(super) const LATENCY: Duration = Duration::from_millis(25);
@@ -41,10 +41,10 @@ pub(super) async fn keys(fleet: &Fleet, prefix: &str) -> Vec<String> {
     listed.into_iter().map(|listed| listed.key).collect()
 }
 
-async fn lists(fleet: &Fleet) -> Vec<Condemned> {
+async fn lists(fleet: &Fleet) -> Vec<DeletionList> {
     let (repository, mut lists) = (direct(fleet), Vec::new());
-    for key in keys(fleet, layout::CONDEMNED).await {
-        lists.push(Condemned::decode(&key, &repository.get(&key).await.unwrap()).unwrap());
+    for key in keys(fleet, layout::DELETION_LISTS).await {
+        lists.push(DeletionList::decode(&key, &repository.get(&key).await.unwrap()).unwrap());
     }
     lists
 }
@@ -59,7 +59,7 @@ fn expired_objects(nodes: u32, days: u64) -> u64 {
 }
 
 fn when_due(marked_at: Stamp) -> Stamp {
-    Stamp(marked_at.0 + CONDEMNED_US)
+    Stamp(marked_at.0 + DELETION_DELAY_US)
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,14 +68,14 @@ async fn a_plan_reads_one_day_of_headers_and_a_load_only_those_of_its_replicas()
         let fleet = Fleet::new(nodes, days);
         // Only one chunk of one log records the newest metadata.
         let (newer, head) = (with_keyspace(&fleet.state, "later"), chunk(nodes, CHUNKS + 7));
-        let states = vec![StateAt { applied_at: head.told, state: newer.encode().into() }];
-        fleet.put_chunk(PieceHead { states, ..head });
+        let states = vec![StateAt { applied_at: head.reported, state: newer.encode().into() }];
+        fleet.put_chunk(LogChunkHead { states, ..head });
         let (store, repository) = behind(&fleet, LATENCY);
         let plan = repository.summarizing().moment_of(&Wanted::All, When::At(day(2)), None).await.unwrap();
         let cost = store.take_cost();
         assert!(cost.requests <= 2 + u64::from(nodes) * (CHUNKS + 16) && cost.listings == 0, "{cost:?}");
         assert!(cost.chain <= 10 + cost.requests / 64, "{cost:?}");
-        assert!(plan.sources.values().all(|source| source.pieces.len() <= 10 && source.part.files.is_empty()));
+        assert!(plan.sources.values().all(|source| source.chunks.len() <= 10 && source.part.files.is_empty()));
         let (logs, state_chunk) = (plan.logs(), plan.findings.state_chunk);
         assert_eq!((logs.len(), state_chunk), (nodes as usize, Some((NodeId(nodes), CHUNKS + 7))));
         assert!(logs.values().all(|last| *last == 2 * CHUNKS) && plan.state.epoch() == newer.epoch());
@@ -89,7 +89,7 @@ async fn a_plan_reads_one_day_of_headers_and_a_load_only_those_of_its_replicas()
         assert_eq!(store.take_cost().requests, 2 + 3 * (1 + CHUNKS), "at {nodes} nodes");
         assert_eq!((load.state.epoch(), load.copies(slice)), (newer.epoch(), plan.copies(slice)));
         for source in load.sources.values() {
-            assert_eq!((source.pieces.len() as u64, source.part.files.len() as u64), (CHUNKS, LIVE_FILES));
+            assert_eq!((source.chunks.len() as u64, source.part.files.len() as u64), (CHUNKS, LIVE_FILES));
         }
     }
 }
@@ -100,14 +100,14 @@ async fn a_plan_finds_a_gap_or_damage_in_any_chunk() {
         let fleet = Fleet::new(3, 3);
         let repository = direct(&fleet).summarizing();
         let plan = async || repository.moment_of(&Wanted::All, When::At(day(2)), None).await.map(drop);
-        repository.store().delete(&layout::piece(NodeId(1), number)).await.unwrap();
+        repository.store().delete(&layout::chunk(NodeId(1), number)).await.unwrap();
         plan().await.unwrap();
-        fleet.put_chunk(PieceHead { from: Position { segment: 1, offset: number }, ..chunk(2, number) });
+        fleet.put_chunk(LogChunkHead { from: Position { segment: 1, offset: number }, ..chunk(2, number) });
         let reason = plan().await.unwrap_err().reason;
         for node in [1, 2] {
             assert!(reason.contains(&format!("node n{node} has a gap before chunk {number}")), "{reason}");
         }
-        let key = layout::piece(NodeId(2), number);
+        let key = layout::chunk(NodeId(2), number);
         fleet.put(&key, Bytes::from_static(b"damaged"));
         assert_eq!(plan().await.unwrap_err().place, key);
     }
@@ -181,7 +181,7 @@ async fn a_prune_holds_a_bounded_number_of_keys_and_deletes_in_batches() {
             if id == 1 {
                 assert_eq!((counts.unneeded.0, counts.waiting.0, counts.removed.0), (expired, expired, 0));
                 assert_eq!(counts.needed.0 + counts.young.0 + expired, objects + 1, "each once, and the lease");
-                let is_small = |list: &Condemned| list.keys.len() <= 100 || list.prune == Uuid::from_u128(1);
+                let is_small = |list: &DeletionList| list.keys.len() <= 100 || list.prune == Uuid::from_u128(1);
                 assert!(lists(&fleet).await.iter().all(is_small));
             } else {
                 assert_eq!((counts.due.0, counts.removed.0), (expired, expired));
@@ -192,7 +192,7 @@ async fn a_prune_holds_a_bounded_number_of_keys_and_deletes_in_batches() {
             assert!(report.keys_held_max <= 2_200 && report.files_held_max <= 1_000);
         }
         let left = keys(&fleet, "").await;
-        let left = left.iter().filter(|key| !key.starts_with(layout::CONDEMNED)).count() as u64;
+        let left = left.iter().filter(|key| !key.starts_with(layout::DELETION_LISTS)).count() as u64;
         assert_eq!(left, objects + 2 - expired, "with the lease and the record of what was pruned");
         // Even the backups that the second run has only marked are intact.
         let repository = direct(&fleet);
@@ -210,7 +210,7 @@ async fn the_single_list_of_an_earlier_release_is_honoured() {
     let (repository, now) = (direct(&fleet), day(3));
     let unneeded = repository.look(&keeping(1, 1), now).await.unwrap().marks.unneeded;
     let marked = unneeded.into_iter().map(|object| object.key).collect();
-    let list = Condemned { cluster: CLUSTER, prune: Uuid::from_u128(1), published_at: now, keys: marked };
+    let list = DeletionList { cluster: CLUSTER, prune: Uuid::from_u128(1), published_at: now, keys: marked };
     fleet.put(&list.key(), list.encode());
     let early = repository.prune_counting(&keeping(2, 1), &move || Stamp(when_due(now).0 - 1)).await.unwrap();
     assert_eq!((early.waiting.0, early.removed.0), (expired_objects(3, 2), 0));

@@ -65,7 +65,7 @@ impl Divided {
             for (repository, id) in [(first, list.own()), (&second, other)] {
                 let mut share = world.manifest.clone();
                 share.parts.retain(|part| (part.node == MOVED) == (id == other));
-                share.pieces.retain(|piece| (piece.node == MOVED) == (id == other));
+                share.chunks.retain(|chunk| (chunk.node == MOVED) == (id == other));
                 repository.store.delete(&share.key()).await.unwrap();
                 repository.store.create(&share.key(), share.encode()).await.unwrap();
                 repository.change_index(|index| index.add(IndexEntry::of(&share))).await.unwrap();
@@ -155,11 +155,11 @@ fn damage_is_recorded_beside_its_object_and_never_for_an_unavailable_bucket() {
 }
 
 /// The plan of a load from `backup`, which has read each log up to `last_piece`.
-fn plan_of(backup: Uuid, last_piece: u64) -> Bytes {
+fn plan_of(backup: Uuid, last_chunk: u64) -> Bytes {
     let id = |id: Uuid| Bytes::copy_from_slice(id.as_bytes());
     let place = Some(v1::BackupPlace::default());
     let order = v1::RestoreOrder { place, cluster: id(CLUSTER), backup: id(backup), ..Default::default() };
-    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece }).collect();
+    let logs = (1..=3).map(|node| v1::RestoreLog { node, last_piece: last_chunk }).collect();
     v1::RestoreRecord { order: Some(order), logs, ..Default::default() }.encode_to_vec().into()
 }
 
@@ -188,7 +188,7 @@ async fn a_prune_keeps_the_chunks_of_an_origin_whose_manifest_is_in_the_former_b
         repository.prune(&rules, &move || day(today)).await.unwrap();
     }
 
-    let mut kept = repository.pieces(MOVED, 0).await.unwrap();
+    let mut kept = repository.chunks(MOVED, 0).await.unwrap();
     kept.retain(|number| *number < CHUNKS);
     assert_eq!(kept, Vec::from_iter(5..=10));
 }
@@ -205,7 +205,7 @@ async fn the_chunks_of_an_origin_are_locked_although_its_manifest_is_in_the_form
     assert!(needed_s > 0);
     for number in 4..=11 {
         let expected_s = if (5..=10).contains(&number) { needed_s } else { 0 };
-        assert_eq!(until_s(&repository, &layout::piece(MOVED, number)).await, expected_s, "chunk {number}");
+        assert_eq!(until_s(&repository, &layout::chunk(MOVED, number)).await, expected_s, "chunk {number}");
     }
 }
 
@@ -218,7 +218,7 @@ async fn a_bucket_in_which_no_log_begins_has_no_share_of_the_empty_backup() {
     list.add_stay(MOVED, other, 3, Stamp(BASE), "eu");
     let [first, second] = [(); 2].map(|()| Repository::new(Arc::new(Memory::default()), CLUSTER));
     for node in 1..=3 {
-        first.store.create(&layout::piece(NodeId(node), 1), Bytes::new()).await.unwrap();
+        first.store.create(&layout::chunk(NodeId(node), 1), Bytes::new()).await.unwrap();
     }
 
     for (repository, id, expected) in [(first, list.own(), true), (second, other, false)] {
@@ -231,8 +231,8 @@ async fn a_bucket_in_which_no_log_begins_has_no_share_of_the_empty_backup() {
 fn kept_chunks(world: &World, node: NodeId, days: i64) -> Vec<u64> {
     let rules = prune(1, Retention { days: Some(30), ..Retention::default() });
     let found = world.runtime.block_on(world.repository.look(&rules, Stamp(BASE + days * DAY_US))).unwrap();
-    let mut chunks = world.runtime.block_on(world.repository.pieces(node, 0)).unwrap();
-    chunks.retain(|number| !found.marks.unneeded.iter().any(|seen| seen.key == layout::piece(node, *number)));
+    let mut chunks = world.runtime.block_on(world.repository.chunks(node, 0)).unwrap();
+    chunks.retain(|number| !found.marks.unneeded.iter().any(|seen| seen.key == layout::chunk(node, *number)));
     chunks
 }
 
@@ -240,7 +240,7 @@ fn kept_chunks(world: &World, node: NodeId, days: i64) -> Vec<u64> {
 fn a_log_that_has_moved_is_kept_as_long_as_the_backups_before_the_move() {
     let world = world(7, 120);
     let store = world.repository.store();
-    let last = world.runtime.block_on(world.repository.last_piece(MOVED, 0)).unwrap().unwrap();
+    let last = world.runtime.block_on(world.repository.last_chunk(MOVED, 0)).unwrap().unwrap();
     // The second backup has only node 1, from its chunk 6 on.
     add_second(&world, 10);
 

@@ -28,7 +28,7 @@ async fn sizes_are_exact_in_a_small_bucket_and_sampled_in_a_large_one() {
     for numbers in [1..10_000, 10_000..100_000] {
         for number in numbers {
             fleet.put(&layout::file(&Sha256::of(format!("old {number}")), None), Bytes::from_static(b"x"));
-            fleet.put(&layout::piece(NodeId(1), 2 * CHUNKS + number), Bytes::from_static(&[0; 100]));
+            fleet.put(&layout::chunk(NodeId(1), 2 * CHUNKS + number), Bytes::from_static(&[0; 100]));
         }
         bucket.take_calls();
         let sizes = repository.sizes().await.unwrap().unwrap();

@@ -17,35 +17,35 @@ const NODES: u32 = 3;
 const STATE_CHUNK: u64 = 307;
 
 /// A chunk with one write.
-fn written(fleet: &Fleet, node: u32, number: u64) -> Piece {
+fn written(fleet: &Fleet, node: u32, number: u64) -> LogChunk {
     let mut head = chunk(node, number);
     if (node, number) == (NODES, STATE_CHUNK) {
         let state = with_keyspace(&fleet.state, "later").encode().into();
-        head.states.push(StateAt { applied_at: head.told, state });
+        head.states.push(StateAt { applied_at: head.reported, state });
     }
 
-    let name = MutationName { origin: NodeId(node), incarnation: 1, sequence: number };
+    let name = MutationId { origin: NodeId(node), incarnation: 1, sequence: number };
     let mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::from_static(b"key")));
-    let record = CheckedRecord::encode(RecordKind::Named(name), fleet.keyspace(), head.told, &mutation);
+    let record = CheckedRecord::encode(RecordKind::Named(name), fleet.keyspace(), head.reported, &mutation);
     let end = head.to;
-    Piece::new(head, &[Logged { end, record }], fleet.state.ring().vnode_bits())
+    LogChunk::new(head, &[Logged { end, record }], fleet.state.ring().vnode_bits())
 }
 
 /// Stores chunks 1 to `last` of a log, and summaries of `each` chunks. Returns the last summary, which is not stored.
 fn archive(fleet: &Fleet, node: u32, last: u64, each: usize) -> LogSummary {
     let mut open: Option<LogSummary> = None;
     for number in 1..=last {
-        let piece = written(fleet, node, number);
-        let (body, object) = piece.encode_listed();
+        let chunk = written(fleet, node, number);
+        let (body, object) = chunk.encode_listed();
         assert_eq!(object, Listed::of(&body));
-        fleet.put(&piece.head.key(), body);
+        fleet.put(&chunk.head.key(), body);
 
         if let Some(full) = open.take_if(|summary| summary.chunks().len() == each) {
             fleet.put(&full.key().text(), full.encode());
         }
         match &mut open {
-            Some(summary) => summary.push(&piece.head, object),
-            None => open = Some(LogSummary::of(&piece.head, object)),
+            Some(summary) => summary.push(&chunk.head, object),
+            None => open = Some(LogSummary::of(&chunk.head, object)),
         }
     }
     open.unwrap()
@@ -60,7 +60,7 @@ fn summarized(chunks: u64) -> (Fleet, Vec<LogSummary>) {
 
 /// What a plan for the end of a chunk has found, or why there is none.
 async fn planned(repository: &Repository, fleet: &Fleet, number: u64) -> std::result::Result<String, String> {
-    let plan = repository.summarizing().moment_of(&Wanted::All, When::At(chunk(1, number).told), None).await;
+    let plan = repository.summarizing().moment_of(&Wanted::All, When::At(chunk(1, number).reported), None).await;
     let plan = plan.map_err(|error| error.to_string())?;
 
     let copies: Vec<_> = (0..32).map(|vnode| plan.copies((fleet.keyspace(), Vnode(vnode)))).collect();
@@ -95,16 +95,16 @@ async fn no_fault_of_a_summary_or_its_chunks_changes_a_plan() {
     let faults: [(&str, Fault); 4] = [
         ("a damaged summary", |fleet, key| fleet.put(key, Bytes::from_static(b"damaged"))),
         ("the summary of other chunks", |fleet, key| {
-            let piece = written(fleet, 1, 1);
-            fleet.put(key, LogSummary::of(&piece.head, piece.encode_listed().1).encode());
+            let chunk = written(fleet, 1, 1);
+            fleet.put(key, LogSummary::of(&chunk.head, chunk.encode_listed().1).encode());
         }),
         ("a stray key", |fleet, key| fleet.put(&format!("{key}.tmp"), Bytes::new())),
         ("chunks that were written again", |fleet, _| {
             fleet.bucket.set_now_s(day(2).0 / 1_000_000);
             for node in [1, 2] {
-                let mut piece = written(fleet, node, 400);
-                piece.head.from.offset += 1;
-                fleet.put(&piece.head.key(), piece.encode());
+                let mut chunk = written(fleet, node, 400);
+                chunk.head.from.offset += 1;
+                fleet.put(&chunk.head.key(), chunk.encode());
             }
         }),
     ];
@@ -127,7 +127,7 @@ async fn no_fault_of_a_summary_or_its_chunks_changes_a_plan() {
 async fn a_missing_chunk_is_noticed_although_a_summary_lists_it() {
     let (fleet, _) = summarized(800);
     for node in [1, 2] {
-        direct(&fleet).store().delete(&layout::piece(NodeId(node), 400)).await.unwrap();
+        direct(&fleet).store().delete(&layout::chunk(NodeId(node), 400)).await.unwrap();
     }
     let reason = planned(&direct(&fleet), &fleet, 800).await.unwrap_err();
     assert!(reason.contains("node n1 has a gap before chunk 400"), "{reason}");
@@ -140,7 +140,7 @@ async fn the_driver_of_a_backup_downloads_only_the_chunks_that_no_summary_has() 
         let store = Arc::new(Faulty::new(fleet.bucket.clone(), |_, _| None));
         let repository = Repository::new(store.clone(), CLUSTER);
         let part = repository.parts(&repository.manifest(backup_of(0)).await.unwrap()).await.unwrap().remove(2);
-        let cut = chunk(NODES, chunks - 1).told;
+        let cut = chunk(NODES, chunks - 1).reported;
         let objects: Vec<_> = (1..chunks).map(|at| Some(written(&fleet, NODES, at).encode_listed().1)).collect();
 
         // Returns the requests for chunks.
@@ -148,7 +148,7 @@ async fn the_driver_of_a_backup_downloads_only_the_chunks_that_no_summary_has() 
             let mut log = CutLog::after(&part);
             repository.extend_log(&mut log, cut, recent).await.unwrap();
             repository.hash_log(&mut log).await.unwrap();
-            assert_eq!((log.chain(cut), &log.objects), (Ok(Chain { pieces: objects.len() }), &objects));
+            assert_eq!((log.chain(cut), &log.objects), (Ok(Chain { chunks: objects.len() }), &objects));
             assert_eq!(Vec::from_iter(log.with_states.iter().map(|head| head.number)), [STATE_CHUNK]);
 
             store.take_calls().iter().filter(|(call, key)| *call == Call::Get && key.contains("/log/")).count()
@@ -177,7 +177,7 @@ async fn a_mirror_copies_summaries_and_a_prune_deletes_those_of_deleted_chunks()
     assert_eq!(Vec::from_iter(copied.into_iter().map(|listed| listed.key)), all);
 
     let retention = Retention { days: Some(1), ..Retention::default() };
-    for (id, now) in [(1, day(3)), (2, Stamp(day(3).0 + CONDEMNED_US))] {
+    for (id, now) in [(1, day(3)), (2, Stamp(day(3).0 + DELETION_DELAY_US))] {
         repository.prune_counting(&prune(id, retention.clone()), &move || now).await.unwrap();
     }
     let left = keys(&fleet, &format!("{SUMMARIES}00000001/")).await;
@@ -197,7 +197,7 @@ async fn a_checkpoint_without_a_node_is_the_base_unless_an_older_backup_reaches_
     }
     (checkpoint.backup, checkpoint.tag) = (id, CHECKPOINT_TAG.to_owned());
     checkpoint.parts.pop();
-    checkpoint.pieces.pop();
+    checkpoint.chunks.pop();
     checkpoint.absent.push(Absent { node: NodeId(3), reason: "down".to_owned() });
     fleet.put(&checkpoint.key(), checkpoint.encode());
     let entries = vec![IndexEntry::of(&repository.manifest(backup_of(0)).await.unwrap()), IndexEntry::of(&checkpoint)];
@@ -213,7 +213,7 @@ async fn a_checkpoint_without_a_node_is_the_base_unless_an_older_backup_reaches_
     for (node, number) in [2, 3].into_iter().flat_map(|node| (1..=20).map(move |at| (node, 2 * CHUNKS + at))) {
         fleet.put_chunk(chunk(node, number));
     }
-    let end = chunk(2, 2 * CHUNKS + 20).told;
+    let end = chunk(2, 2 * CHUNKS + 20).reported;
     assert_eq!([base(When::Latest).await, base(When::At(end)).await], [(backup_of(0), end); 2]);
     assert_eq!(base(When::At(day(2))).await, (id, day(2)));
 }

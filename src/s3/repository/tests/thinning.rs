@@ -78,7 +78,7 @@ async fn after_sixty_days_every_offered_time_is_restorable_and_every_other_is_re
     assert!(refusal.reason.contains("has thinned"), "{refusal}");
 
     // Three cuts, four days, and two more that are marked for deletion.
-    assert_eq!(repository.pieces(NodeId(1), 1).await.unwrap().len() as u64, 3 + 6 * CHUNKS);
+    assert_eq!(repository.chunks(NodeId(1), 1).await.unwrap().len() as u64, 3 + 6 * CHUNKS);
 
     prune_on(&fleet.bucket, 61, month(), 15).await;
     assert_eq!(repository.thinned_before().await.unwrap(), Some(Stamp(day(56).0 + 1)), "deleted logs do not return");
@@ -103,7 +103,7 @@ async fn thinning_spares_held_tagged_and_counted_backups_and_a_partial_one_displ
 
     assert_eq!(restorable_days(&repository).await, [1, 3, 5, 6, 10, 11, 12, 13]);
     repository.moment_of(&Wanted::All, noon(3), Some(backup_of(3))).await.unwrap();
-    assert!(!repository.pieces(NodeId(1), 1).await.unwrap().contains(&(2 * CHUNKS)), "a tag keeps no logs");
+    assert!(!repository.chunks(NodeId(1), 1).await.unwrap().contains(&(2 * CHUNKS)), "a tag keeps no logs");
 }
 
 /// The fleet's SSTables do not match their hashes, so a mirror run must find them in its target.
@@ -133,7 +133,7 @@ async fn a_mirror_does_not_copy_back_what_its_prune_has_removed() {
         assert_eq!(source.mirror(&copy, &run).await.unwrap().copied, (0, 0), "day {today}");
         assert_eq!(restorable_days(&copy).await, [6, 8, 9]);
     }
-    assert_eq!(copy.pieces(NodeId(1), 1).await.unwrap().len() as u64, 1 + 2 * CHUNKS);
+    assert_eq!(copy.chunks(NodeId(1), 1).await.unwrap().len() as u64, 1 + 2 * CHUNKS);
 
     live(&fleet, 10).await;
     copy_files(&source, &bucket, 10).await;
@@ -196,7 +196,7 @@ async fn a_damaged_backup_is_neither_the_only_one_of_its_week_nor_the_horizon() 
     let fleet = Fleet::new(3, 12);
     let repository = Repository::new(fleet.bucket.clone(), CLUSTER);
     for today in [6, 10] {
-        repository.damage().record(&layout::piece(NodeId(1), today * CHUNKS + 1), "a test").await.unwrap();
+        repository.damage().record(&layout::chunk(NodeId(1), today * CHUNKS + 1), "a test").await.unwrap();
     }
 
     for today in [12, 14] {

@@ -46,8 +46,8 @@ fn rewind(state: &ClusterState) -> (Rewind, ClusterState, ClusterState) {
 }
 
 /// The header of the last chunk of a node.
-fn last_head(world: &World, node: u32) -> PieceHead {
-    let last = world.runtime.block_on(world.repository.last_piece(NodeId(node), 0)).unwrap().unwrap();
+fn last_head(world: &World, node: u32) -> LogChunkHead {
+    let last = world.runtime.block_on(world.repository.last_chunk(NodeId(node), 0)).unwrap().unwrap();
     world.runtime.block_on(world.repository.head(NodeId(node), last)).unwrap()
 }
 
@@ -62,11 +62,11 @@ fn append(
     let last = last_head(world, node);
     let to = Position { offset: last.to.offset + records.len() as u64, ..last.to };
     let states = Vec::from_iter(state.map(|it| StateAt { applied_at: Stamp(made_at), state: it.encode().into() }));
-    let head = PieceHead {
+    let head = LogChunkHead {
         number: last.number + 1,
         from: last.to,
         to,
-        told: Stamp(closed),
+        reported: Stamp(closed),
         made_at: Stamp(made_at),
         records: 0,
         stamps: None,
@@ -75,8 +75,8 @@ fn append(
         ..last
     };
     let logged: Vec<Logged> = records.iter().map(|record| Logged { end: to, record: record.clone() }).collect();
-    let piece = Piece::new(head, &logged, VnodeBits::new(3).unwrap());
-    world.runtime.block_on(world.repository.store().create(&piece.head.key(), piece.encode())).unwrap();
+    let chunk = LogChunk::new(head, &logged, VnodeBits::new(3).unwrap());
+    world.runtime.block_on(world.repository.store().create(&chunk.head.key(), chunk.encode())).unwrap();
 }
 
 /// Makes every log record a state, and leaves it open.
@@ -121,7 +121,7 @@ fn an_undo_has_the_writes_that_a_lagging_replica_accepted_after_the_swap() {
     // Node 3 goes on alone. Its log first ends without the swap, and then passes it.
     for (sequence, has_swapped) in [(1, false), (2, true)] {
         let stamp = SWAP + 20 * SECOND * sequence;
-        let name = MutationName { origin: NodeId(3), incarnation: 7, sequence: sequence as u64 };
+        let name = MutationId { origin: NodeId(3), incarnation: 7, sequence: sequence as u64 };
         let late = mutation(&mut Random(1), &world.table, stamp);
         let record = CheckedRecord::encode(RecordKind::Named(name), world.table.keyspace, Stamp(stamp), &late);
         let (closed, state) = if has_swapped { (CLOSED_FOR_GOOD, Some(&complete)) } else { (OPEN, None) };
@@ -207,7 +207,7 @@ fn logs_with_a_gap_do_not_count_towards_the_undo_of_a_rewind() {
     let world = world(3, 120);
     let (rewind, begun, _) = rewind(&raised());
     let check_after_gap = |node: u32| {
-        world.spoil(&layout::piece(NodeId(node), last_head(&world, node).number - 1), |_| None);
+        world.spoil(&layout::chunk(NodeId(node), last_head(&world, node).number - 1), |_| None);
         let base = world.runtime.block_on(world.repository.newest_base(&Wanted::All)).unwrap();
         base.check_undo_quorums(&rewind, &begun)
     };

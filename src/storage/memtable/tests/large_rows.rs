@@ -9,7 +9,7 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::codec::mutation::view::MutationView;
 use trefoil_model::{
-    Cell, CellKind, ColumnId, Complex, Direction, Fragment, Glance, Lone, Mutation, Row, Slice, Timestamp,
+    Cell, CellKind, ColumnId, Complex, Direction, Fragment, Mutation, PointLookup, Row, SingleRow, Slice, Timestamp,
 };
 
 use super::{drained, insert, table};
@@ -39,7 +39,9 @@ fn both(row: Row) -> Mutation {
 
 /// The row that [`both`] has written.
 fn stored(table: &Memtable) -> EncodedRow {
-    let Glance::Lone(Lone { static_row, row, .. }) = table.glance(&partition_key(1), &Slice::all()) else {
+    let PointLookup::SingleRow(SingleRow { static_row, row, .. }) =
+        table.point_lookup(&partition_key(1), &Slice::all())
+    else {
         panic!("the partition does not have one row");
     };
     let (_, row) = row.unwrap();

@@ -4,11 +4,11 @@ use trefoil_model::NodeId;
 
 use super::{Exchange, Standing};
 use crate::received::Slice;
-use crate::received::told::Told;
+use crate::received::reported_state::ReportedState;
 
 impl Exchange {
     /// Whether `node` is an intact replica under this placement version and has reported every ID of `wanted`.
-    pub fn confirms(&self, slice: Slice, placement: u64, node: NodeId, wanted: &Told) -> bool {
+    pub fn confirms(&self, slice: Slice, placement: u64, node: NodeId, wanted: &ReportedState) -> bool {
         let Some(state) = self.slices.get(&slice).filter(|state| state.placement == placement) else { return false };
         if node == self.own {
             return state.standing == Standing::Whole;

@@ -25,12 +25,12 @@ use trefoil_model::{Instant, NodeId, Stamp};
 
 use super::{Exchange, SliceState, Standing};
 use crate::received::report::{Report, ReportNumber, SliceReport};
-use crate::received::told::{Floors, Told};
+use crate::received::reported_state::{IncarnationWatermarks, ReportedState};
 use crate::received::{ReceivedSet, Slice};
 
 /// A peer's reply to the handshake of a starting node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Greeted {
+pub struct HandshakeReply {
     /// The highest clock value that the starting node has reported to this peer, or 0 if it never reported.
     pub clock: Stamp,
     /// The starting node's last reported state, or `None` if the peer has had no report from it since its own start.
@@ -42,11 +42,11 @@ pub struct Greeted {
     pub rest: Option<Slice>,
 }
 
-impl Greeted {
+impl HandshakeReply {
     /// Appends the next part of the reply. Returns false if that part does not continue this one, for example because
     /// it comes from another incarnation. The whole reply must then be requested again.
-    pub fn join(&mut self, next: Greeted) -> bool {
-        let run = |greeted: &Greeted| greeted.report.as_ref().map(|report| report.number.incarnation);
+    pub fn join(&mut self, next: HandshakeReply) -> bool {
+        let run = |replied: &HandshakeReply| replied.report.as_ref().map(|report| report.number.incarnation);
         if run(self) != run(&next) || next.rest.is_some_and(|rest| Some(rest) <= self.rest) {
             return false;
         }
@@ -71,7 +71,7 @@ impl Exchange {
     /// `heard` is the highest clock value of that node that is stored on this node's disk. `begin` is the first
     /// keyspace vnode to list, or `None` to start with the first. The other node waits for the reply, so its parts are
     /// smaller than those of reports.
-    pub fn answer_greeting(&mut self, from: NodeId, heard: Stamp, begin: Option<Slice>) -> Greeted {
+    pub fn answer_handshake(&mut self, from: NodeId, heard: Stamp, begin: Option<Slice>) -> HandshakeReply {
         self.number += 1;
 
         let mut remembered = Vec::new();
@@ -79,14 +79,16 @@ impl Exchange {
         let mut bytes = 0_usize;
         let mut rest = None;
         for (slice, state) in self.slices.range((begin.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded)) {
-            let told = [state.heard(from).cloned(), self.slice_report_for(*slice, from).map(|(_, told)| told)];
-            bytes = told.iter().flatten().fold(bytes, |bytes, told| bytes.saturating_add(told.size(*slice)));
+            let reported =
+                [state.heard(from).cloned(), self.slice_report_for(*slice, from).map(|(_, reported)| reported)];
+            bytes =
+                reported.iter().flatten().fold(bytes, |bytes, reported| bytes.saturating_add(reported.size(*slice)));
             if bytes > self.part_bytes / 4 && !(remembered.is_empty() && own.is_empty()) {
                 rest = Some(*slice);
                 break;
             }
 
-            let [theirs, ours] = told.map(|told| told.map(|told| (*slice, told)));
+            let [theirs, ours] = reported.map(|reported| reported.map(|reported| (*slice, reported)));
             remembered.extend(theirs);
             own.extend(ours);
         }
@@ -99,7 +101,7 @@ impl Exchange {
 
         let report = |number, acked, closed_through, slices| Report { number, base: 0, acked, closed_through, slices };
         let heard = known.taken.zip(known.closed);
-        Greeted {
+        HandshakeReply {
             clock,
             remembered: heard.map(|(number, closed)| report(number, None, closed, remembered)),
             report: Some(report(number, known.taken, self.closed, own)),
@@ -114,34 +116,35 @@ impl Exchange {
     /// placement version under which it can have been reported, which the disk may be too old to know.
     ///
     /// Earlier closed timestamps stay in force, even if the disk has no record of them.
-    pub fn take_greeting(
+    pub fn take_handshake_reply(
         &mut self,
         from: NodeId,
-        greeted: Greeted,
-        ceiling: Stamp,
+        replied: HandshakeReply,
+        clock_bound: Stamp,
         now: Instant,
     ) -> BTreeMap<Slice, u64> {
-        let Greeted { clock, remembered, report, .. } = greeted;
+        let HandshakeReply { clock, remembered, report, .. } = replied;
         if let Some(report) = report {
             self.on_report(from, report, now);
         }
 
-        let lost = self.lost(from, remembered.as_ref(), clock, ceiling);
+        let lost = self.lost(from, remembered.as_ref(), clock, clock_bound);
         for slice in &lost {
             self.slices.entry(*slice).or_default().is_lost_at_start = true;
         }
 
-        let told_under = |slice: &Slice| {
+        let reported_under = |slice: &Slice| {
             let state = self.slices.get(slice);
             let own = state.map_or(0, |state| state.placement);
             let theirs = state.and_then(|state| state.heard(from)).map_or(0, |heard| heard.placement);
-            let told = remembered.as_ref().and_then(|report| listed(report, slice)).map_or(0, |told| told.placement);
-            own.max(theirs).max(told)
+            let reported =
+                remembered.as_ref().and_then(|report| listed(report, slice)).map_or(0, |reported| reported.placement);
+            own.max(theirs).max(reported)
         };
-        let lost = lost.into_iter().map(|slice| (slice, told_under(&slice))).collect_map();
+        let lost = lost.into_iter().map(|slice| (slice, reported_under(&slice))).collect_map();
 
         let promised = remembered.map(|report| report.closed_through);
-        self.publish(promised.max((clock > ceiling).then_some(clock)).unwrap_or_default());
+        self.publish(promised.max((clock > clock_bound).then_some(clock)).unwrap_or_default());
         self.want(from);
         lost
     }
@@ -169,20 +172,22 @@ impl Exchange {
     /// lost. This peer may share few vnodes with this node, and the peers that share the others may not answer.
     pub(super) fn lost(
         &self,
-        greeted: NodeId,
+        replied: NodeId,
         remembered: Option<&Report>,
         clock: Stamp,
-        ceiling: Stamp,
+        clock_bound: Stamp,
     ) -> Vec<Slice> {
-        let set_back = clock > ceiling;
-        let is_told = |others: &[NodeId]| if set_back { !others.is_empty() } else { others.contains(&greeted) };
-        let shared = self.slices.iter().filter(|(_, state)| is_told(&state.others));
+        let set_back = clock > clock_bound;
+        let is_reported = |others: &[NodeId]| if set_back { !others.is_empty() } else { others.contains(&replied) };
+        let shared = self.slices.iter().filter(|(_, state)| is_reported(&state.others));
         let whole = shared.filter(|(_, state)| state.standing == Standing::Whole);
 
-        let less = |slice: &Slice, placement: u64, own: &Told| {
-            let told = remembered.and_then(|report| listed(report, slice));
-            let told = told.filter(|told| told.placement >= placement).and_then(|told| told.told.as_ref());
-            told.is_some_and(|told| !own.covers(told))
+        let less = |slice: &Slice, placement: u64, own: &ReportedState| {
+            let reported = remembered.and_then(|report| listed(report, slice));
+            let reported = reported
+                .filter(|reported| reported.placement >= placement)
+                .and_then(|reported| reported.reported.as_ref());
+            reported.is_some_and(|reported| !own.covers(reported))
         };
 
         whole
@@ -193,10 +198,10 @@ impl Exchange {
 
     /// Marks as wanted the mutations that peer `greeted` holds and this node lacks. The peer's report must have been
     /// applied.
-    pub(super) fn want(&mut self, greeted: NodeId) {
+    pub(super) fn want(&mut self, replied: NodeId) {
         for (slice, state) in &mut self.slices {
-            if let Some(told) = state.counted(greeted) {
-                let lacking = state.own.lacks(told);
+            if let Some(reported) = state.counted(replied) {
+                let lacking = state.own.lacks(reported);
                 state.wanted.union(&lacking);
                 self.incomplete.extend(state.is_incomplete().then_some(*slice));
             }
@@ -209,8 +214,8 @@ impl Exchange {
     }
 
     /// The incarnation watermarks that this node reports for a keyspace vnode.
-    pub fn floors(&self, slice: Slice) -> Floors {
-        self.slices.get(&slice).map(|state| state.own.floors().clone()).unwrap_or_default()
+    pub fn watermarks(&self, slice: Slice) -> IncarnationWatermarks {
+        self.slices.get(&slice).map(|state| state.own.watermarks().clone()).unwrap_or_default()
     }
 
     /// Whether this replica is intact: as far as is known, it has everything that it reported.
@@ -222,7 +227,7 @@ impl Exchange {
     pub fn would_answer(&self, slice: Slice, set: &ReceivedSet) -> bool {
         let wants = |state: &SliceState| {
             let mut lacking = state.wanted.difference(set);
-            state.own.floors().settle(&mut lacking);
+            state.own.watermarks().settle(&mut lacking);
             !lacking.is_empty()
         };
         self.slices.get(&slice).is_none_or(|state| state.standing == Standing::Whole && !wants(state))
@@ -242,7 +247,7 @@ fn listed<'a>(report: &'a Report, slice: &Slice) -> Option<&'a SliceReport> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_model::{KeyspaceId, MutationName, Vnode};
+    use trefoil_model::{KeyspaceId, MutationId, Vnode};
 
     use super::*;
 
@@ -253,8 +258,8 @@ mod tests {
         let [mut own, mut peer] = nodes.map(|node| Exchange::new(node, 1, Stamp(100), 0));
         own.place(slice, 1, &nodes, now);
         peer.place(slice, 1, &nodes, now);
-        let greeted = peer.answer_greeting(nodes[0], Stamp(90), None);
-        assert_eq!(own.take_greeting(nodes[1], greeted, Stamp(50), now), [(slice, 1)].into());
+        let replied = peer.answer_handshake(nodes[0], Stamp(90), None);
+        assert_eq!(own.take_handshake_reply(nodes[1], replied, Stamp(50), now), [(slice, 1)].into());
         own.withdraw(slice, now);
         assert_eq!(own.reconciled(slice), Stamp(0));
     }
@@ -265,7 +270,7 @@ mod tests {
         let mut all = nodes.map(|node| Exchange::new(node, 1, Stamp(10), 0));
         all.iter_mut().for_each(|exchange| exchange.place(slice, 1, &nodes, Instant(0)));
         let mut set = ReceivedSet::default();
-        set.add(MutationName { origin: nodes[1], incarnation: 70, sequence: 1 });
+        set.add(MutationId { origin: nodes[1], incarnation: 70, sequence: 1 });
         all[0].own_changed(slice, &set, Instant(0));
         (slice, nodes, all)
     }
@@ -274,18 +279,18 @@ mod tests {
     fn an_incarnation_that_only_a_mutation_reveals_is_returned_to_its_node() {
         let (_, nodes, [mut peer, mut own]) = with_one_mutation();
         peer.on_report(nodes[1], own.report_for(nodes[0]), Instant(0));
-        assert_eq!(peer.answer_greeting(nodes[1], Stamp(0), None).clock, Stamp(70));
+        assert_eq!(peer.answer_handshake(nodes[1], Stamp(0), None).clock, Stamp(70));
     }
 
     #[test]
     fn reads_resume_when_no_replica_has_a_wanted_mutation_any_more() {
         let ((slice, nodes, [mut peer, mut own]), now) = (with_one_mutation(), Instant(0));
-        own.take_greeting(nodes[0], peer.answer_greeting(nodes[1], Stamp(0), None), Stamp(100), now);
+        own.take_handshake_reply(nodes[0], peer.answer_handshake(nodes[1], Stamp(0), None), Stamp(100), now);
         peer.withdraw(slice, now);
         [&mut own, &mut peer].into_iter().for_each(|exchange| exchange.place(slice, 2, &nodes, now));
         own.on_report(nodes[0], peer.report_for(nodes[1]), now);
         assert!(!own.may_answer(slice));
-        peer.rebuilt(slice, Told::default(), Stamp(0), now);
+        peer.rebuilt(slice, ReportedState::default(), Stamp(0), now);
         own.on_report(nodes[0], peer.report_for(nodes[1]), now);
         assert!(own.may_answer(slice));
     }

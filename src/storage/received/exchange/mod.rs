@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use trefoil_model::codec::RecordKind;
-use trefoil_model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use trefoil_model::{Instant, KeyspaceId, MutationId, NodeId, Stamp, Vnode};
 
 use super::report::ReportNumber;
-use super::told::{Reconciled, Told};
+use super::reported_state::{Reconciled, ReportedState};
 use super::{ReceivedSet, Slice};
 use draining::Draining;
-pub use handshake::Greeted;
+pub use handshake::HandshakeReply;
 use ownership::Separation;
 use pace::Pace;
 pub use region_lag::{NodeRegions, RegionLag};
@@ -172,7 +172,7 @@ impl Exchange {
     /// Creates the empty state of node `own` at the start of `incarnation`.
     ///
     /// `closed` is an upper bound on the closed timestamps of earlier incarnations
-    /// ([`HybridClock::closed_at_start`](super::namer::HybridClock::closed_at_start)). For `purge_after_us`, see
+    /// ([`HybridClock::closed_at_start`](super::id_allocator::HybridClock::closed_at_start)). For `purge_after_us`, see
     /// [`PURGE_AFTER_US`].
     pub fn new(own: NodeId, incarnation: u64, closed: Stamp, purge_after_us: u64) -> Exchange {
         Exchange {
@@ -249,12 +249,12 @@ impl Exchange {
         learn(&mut self.latest, set);
 
         let mut own = self.slices.get(&slice).map(|state| state.own.clone()).unwrap_or_default();
-        let told = Told::new(set.clone(), own.floors().clone());
-        if own.set().covers(told.set()) {
+        let reported = ReportedState::new(set.clone(), own.watermarks().clone());
+        if own.set().covers(reported.set()) {
             return;
         }
 
-        own.join(&told);
+        own.join(&reported);
         self.change(slice, now, |state| state.own = own);
     }
 
@@ -262,7 +262,7 @@ impl Exchange {
     /// [`Exchange::arrival`] admits it. Returns the published value, which never decreases.
     ///
     /// The caller must have advanced its own clock to it
-    /// ([`HybridClock::closable`](super::namer::HybridClock::closable)). A node whose clock is known to be ahead of its
+    /// ([`HybridClock::closable`](super::id_allocator::HybridClock::closable)). A node whose clock is known to be ahead of its
     /// peers should not publish, because a closed timestamp cannot be retracted.
     pub fn publish(&mut self, through: Stamp) -> Stamp {
         self.published = self.published.max(through);
@@ -287,7 +287,7 @@ impl Exchange {
     /// Decides what to do with a record that has a mutation ID. The log writer calls this in log order, after the
     /// record's placement version and clock have been checked. A record above [`Exchange::published`] is always
     /// applied.
-    pub fn arrival(&self, slice: Slice, name: MutationName, stamp: Stamp) -> Arrival {
+    pub fn arrival(&self, slice: Slice, name: MutationId, stamp: Stamp) -> Arrival {
         let state = self.slices.get(&slice);
         let here = state.is_some_and(|state| state.own.lists(name));
         if state.is_some_and(|state| stamp <= state.purged) {
@@ -361,8 +361,8 @@ impl Exchange {
         for (slice, reconciled) in saved {
             let Some(state) = self.slices.get_mut(slice) else { continue };
             state.saved = reconciled.clone();
-            if state.own.floors() != &reconciled.floors {
-                let own = Told::new(state.own.set().clone(), reconciled.floors.clone());
+            if state.own.watermarks() != &reconciled.watermarks {
+                let own = ReportedState::new(state.own.set().clone(), reconciled.watermarks.clone());
                 self.change(*slice, now, |state| state.own = own);
             }
         }
@@ -386,8 +386,8 @@ impl Exchange {
 
     /// The missing mutations of a keyspace vnode, grouped by the peer that has reported them. Most are merely in
     /// flight.
-    pub fn holes(&self, slice: Slice) -> Vec<(NodeId, ReceivedSet)> {
-        self.slices.get(&slice).map(|state| state.holes()).unwrap_or_default()
+    pub fn missing_mutations(&self, slice: Slice) -> Vec<(NodeId, ReceivedSet)> {
+        self.slices.get(&slice).map(|state| state.missing_mutations()).unwrap_or_default()
     }
 
     /// The placed keyspace vnodes in which this replica has lacked mutations for at least `age_us`, too long for them
@@ -435,7 +435,7 @@ impl Exchange {
             may_answer: self.may_answer(*slice),
             reconciled: self.reconciled(*slice),
             purged: state.purged,
-            holes: if state.standing == Standing::Whole { state.all_holes().count() } else { 0 },
+            holes: if state.standing == Standing::Whole { state.all_missing_mutations().count() } else { 0 },
             lacking: state.lacking(),
         })
     }
@@ -452,12 +452,12 @@ impl Exchange {
 
     /// Marks a keyspace vnode as intact again. It has the mutations `told` that its sources had reported, and rejects
     /// anything at or below `purged`, up to which any of them may have purged.
-    pub fn rebuilt(&mut self, slice: Slice, told: Told, purged: Stamp, now: Instant) {
-        learn(&mut self.latest, told.set());
+    pub fn rebuilt(&mut self, slice: Slice, reported: ReportedState, purged: Stamp, now: Instant) {
+        learn(&mut self.latest, reported.set());
         self.published = self.published.max(purged);
         self.change(slice, now, |state| {
-            state.saved.floors = told.floors().clone();
-            state.own = told;
+            state.saved.watermarks = reported.watermarks().clone();
+            state.own = reported;
             state.purged = state.purged.max(purged);
             state.stand(Standing::Whole);
         });

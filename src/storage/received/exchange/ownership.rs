@@ -7,7 +7,7 @@ use trefoil_model::{KeyspaceId, NodeId, Stamp};
 use super::{Exchange, Standing};
 use crate::received::Slice;
 use crate::received::report::SliceReport;
-use crate::received::told::{Origins, Told};
+use crate::received::reported_state::{Origins, ReportedState};
 
 /// Notice to a peer that this node's reports no longer cover a keyspace vnode. A peer with older metadata would otherwise
 /// take the last reported set for current, and raise its reconciled watermark with this node's closed timestamp.
@@ -37,7 +37,7 @@ impl Separation {
         notices.retain(|_, notice| notice.first_report > acked);
         notices
             .iter()
-            .map(|(slice, notice)| (*slice, SliceReport { placement: notice.placement, told: None }))
+            .map(|(slice, notice)| (*slice, SliceReport { placement: notice.placement, reported: None }))
             .collect()
     }
 }
@@ -119,7 +119,7 @@ impl Exchange {
     }
 
     /// This replica's reported state if it counts for reads under this placement version, or else why it does not.
-    pub fn readable(&self, slice: Slice, placement: u64) -> Result<&Told, &'static str> {
+    pub fn readable(&self, slice: Slice, placement: u64) -> Result<&ReportedState, &'static str> {
         match self.slices.get(&slice).filter(|state| state.placement > 0) {
             None => Err("it does not hold the vnode"),
             Some(state) if state.placement != placement => Err("it has a different placement version of the vnode"),

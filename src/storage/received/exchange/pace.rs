@@ -102,7 +102,7 @@ impl Exchange {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use trefoil_model::{KeyspaceId, MutationName, Stamp, Vnode};
+    use trefoil_model::{KeyspaceId, MutationId, Stamp, Vnode};
 
     use super::super::{PURGE_AFTER_US, Taken};
     use super::*;
@@ -159,7 +159,7 @@ mod tests {
 
         /// Writes to every vnode on both replicas, and closes the timestamp `sequence`.
         fn write(&mut self, sequence: u64) {
-            self.set.add(MutationName { origin: NODES[0], incarnation: 1, sequence });
+            self.set.add(MutationId { origin: NODES[0], incarnation: 1, sequence });
             for node in &mut self.nodes {
                 self.slices.iter().for_each(|slice| node.own_changed(*slice, &self.set, Instant(0)));
                 let closed = node.publish(Stamp(sequence as i64));
@@ -231,7 +231,7 @@ mod tests {
         let mut pair = Pair::new();
         pair.write(1);
         pair.nodes[0].due_report(NODES[1], false, SECOND_US, Instant(0)).unwrap();
-        pair.nodes[0].answer_greeting(NODES[1], Stamp(0), None);
+        pair.nodes[0].answer_handshake(NODES[1], Stamp(0), None);
         assert_eq!(pair.burst(0, None), 0);
     }
 

@@ -15,7 +15,7 @@ use trefoil_model::{Instant, NodeId};
 
 use super::{Exchange, LAST};
 use crate::received::Slice;
-use crate::received::told::Told;
+use crate::received::reported_state::ReportedState;
 
 /// The maximum number of checkpoints per region. Further changes are added to the newest one, which overstates their
 /// age during a long backlog.
@@ -36,7 +36,7 @@ pub struct RegionLag {
 #[derive(Debug)]
 struct Checkpoint {
     since: Instant,
-    sets: BTreeMap<Slice, Told>,
+    sets: BTreeMap<Slice, ReportedState>,
 }
 
 impl RegionLag {
@@ -52,7 +52,7 @@ impl RegionLag {
         self.confirm(exchange, regions);
         for (region, checkpoints) in &mut self.unconfirmed {
             let changes = exchange.changes.range((Bound::Excluded((previous, LAST)), Bound::Unbounded));
-            let mut sets: BTreeMap<Slice, Told> = changes
+            let mut sets: BTreeMap<Slice, ReportedState> = changes
                 .filter_map(|(_, slice)| Some((*slice, &exchange.slices.get(slice)?.own)))
                 .filter(|(slice, own)| !is_confirmed(exchange, regions, region, *slice, own))
                 .map(|(slice, own)| (slice, own.clone()))
@@ -91,10 +91,10 @@ impl RegionLag {
 }
 
 /// Whether a quorum of the replicas in `region` has reported all mutations of `held` that began in this node's region.
-fn is_confirmed(exchange: &Exchange, regions: &NodeRegions, region: &str, slice: Slice, held: &Told) -> bool {
+fn is_confirmed(exchange: &Exchange, regions: &NodeRegions, region: &str, slice: Slice, held: &ReportedState) -> bool {
     let Some(state) = exchange.slices.get(&slice) else { return true };
     let own_region = regions.get(&exchange.own);
-    let nothing = Told::default();
+    let nothing = ReportedState::default();
     let has_all = |replica: &&NodeId| {
         let missing = state.counted(**replica).unwrap_or(&nothing).lacks(held);
         missing.runs().all(|(origin, _, _)| regions.get(&origin) != own_region)
@@ -107,7 +107,7 @@ fn is_confirmed(exchange: &Exchange, regions: &NodeRegions, region: &str, slice:
 
 #[cfg(test)]
 mod tests {
-    use trefoil_model::{KeyspaceId, MutationName, Stamp, Vnode};
+    use trefoil_model::{KeyspaceId, MutationId, Stamp, Vnode};
 
     use super::super::PURGE_AFTER_US;
     use super::*;
@@ -136,7 +136,7 @@ mod tests {
         fn receive(&mut self, node: u32, origin: u32, count: u64) {
             let mut set = ReceivedSet::default();
             for sequence in 1..=count {
-                set.add(MutationName { origin: NodeId(origin), incarnation: 1, sequence });
+                set.add(MutationId { origin: NodeId(origin), incarnation: 1, sequence });
             }
             let exchange = &mut self.nodes[node as usize - 1];
             exchange.own_changed(SLICE, &set, self.now);

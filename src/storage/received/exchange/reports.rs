@@ -25,18 +25,18 @@ impl Exchange {
         let base = part.unwrap_or(base);
         let listed = known.and_then(|known| known.parts.get(&base)).copied().unwrap_or((base, LAST));
 
-        let mut bytes: usize = slices.iter().map(|(slice, told)| told.size(*slice)).sum();
+        let mut bytes: usize = slices.iter().map(|(slice, reported)| reported.size(*slice)).sum();
         let mut is_whole = true;
         let mut last = None;
         let is_partner = self.partners.contains(&peer);
         for change in self.changes.range((Bound::Excluded(listed), Bound::Unbounded)).take_while(|_| is_partner) {
-            let Some((slice, told)) = self.slice_report_for(change.1, peer) else { continue };
-            bytes = bytes.saturating_add(told.size(slice));
+            let Some((slice, reported)) = self.slice_report_for(change.1, peer) else { continue };
+            bytes = bytes.saturating_add(reported.size(slice));
             is_whole = bytes <= self.part_bytes || last.is_none();
             if !is_whole {
                 break;
             }
-            slices.push((slice, told));
+            slices.push((slice, reported));
             last = Some(*change);
         }
 
@@ -58,8 +58,8 @@ impl Exchange {
     /// The entry that is reported to `peer` for a keyspace vnode, or `None` if the peer is not one of its replicas.
     pub(super) fn slice_report_for(&self, slice: Slice, peer: NodeId) -> Option<(Slice, SliceReport)> {
         let state = self.slices.get(&slice).filter(|state| state.placement > 0 && state.others.contains(&peer))?;
-        let told = (state.standing == Standing::Whole).then(|| state.own.clone());
-        Some((slice, SliceReport { placement: state.draining.unwrap_or(state.placement), told }))
+        let reported = (state.standing == Standing::Whole).then(|| state.own.clone());
+        Some((slice, SliceReport { placement: state.draining.unwrap_or(state.placement), reported }))
     }
 
     /// Processes a report. `from` is the sender, as authenticated by the connection.
@@ -113,11 +113,11 @@ impl Exchange {
         let peer = self.peers.entry(from).or_default();
         peer.taken = Some(report.number);
         peer.closed = peer.closed.max(Some(report.closed_through));
-        for (slice, told) in report.slices {
-            if let Some(told) = &told.told {
-                learn(&mut self.latest, told.set());
+        for (slice, reported) in report.slices {
+            if let Some(reported) = &reported.reported {
+                learn(&mut self.latest, reported.set());
             }
-            self.slices.entry(slice).or_default().record_report(from, told);
+            self.slices.entry(slice).or_default().record_report(from, reported);
         }
 
         for slice in &touched {

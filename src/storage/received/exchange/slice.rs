@@ -17,12 +17,12 @@
 
 use std::borrow::Cow;
 
-use trefoil_model::{Instant, MutationName, NodeId, Stamp};
+use trefoil_model::{Instant, MutationId, NodeId, Stamp};
 
 use super::ownership::Retired;
 use crate::received::ReceivedSet;
 use crate::received::report::SliceReport;
-use crate::received::told::{Floors, Reconciled, Told};
+use crate::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 
 /// A set with more incarnations keeps none for change streams, so that frequent restarts cannot swell the reports.
 const KEPT_INCARNATIONS_MAX: usize = 32;
@@ -35,7 +35,7 @@ pub(super) struct SliceState {
     /// The other replicas: serving and pending owners, and old owners that have not yet dropped the vnode.
     pub(super) others: Vec<NodeId>,
     /// This replica's mutation IDs, with the incarnation watermarks that its manifest has saved.
-    pub(super) own: Told,
+    pub(super) own: ReportedState,
     /// Whether this replica is intact or awaits a rebuild.
     pub(super) standing: Standing,
     /// The number of the first report that lists the current values of the fields above.
@@ -97,7 +97,7 @@ struct Candidate {
 impl SliceState {
     /// Creates the state from the manifest at startup. Nothing is known about the other replicas yet.
     pub(super) fn restored(set: ReceivedSet, reconciled: Reconciled, purged: Stamp) -> SliceState {
-        let own = Told::new(set, reconciled.floors.clone());
+        let own = ReportedState::new(set, reconciled.watermarks.clone());
         SliceState { own, through: reconciled.through, saved: reconciled, purged, ..SliceState::default() }
     }
 
@@ -125,7 +125,7 @@ impl SliceState {
 
         if !self.wanted.is_empty() && self.others.iter().any(|other| !others.contains(other)) {
             // Mutations that only a former holder had will never come.
-            self.wanted = self.wanted.intersection(&self.all_holes());
+            self.wanted = self.wanted.intersection(&self.all_missing_mutations());
         }
 
         self.others = others;
@@ -144,7 +144,7 @@ impl SliceState {
         self.standing = standing;
         // Writes that were refused during a rebuild are not in flight, so they count as missing since the rebuild
         // began.
-        self.missing = self.missing.take().map(|(_, since)| (self.all_holes(), since));
+        self.missing = self.missing.take().map(|(_, since)| (self.all_missing_mutations(), since));
         self.phase = Phase::Unheard;
     }
 
@@ -154,7 +154,7 @@ impl SliceState {
         if std::mem::take(&mut self.is_lost_at_start) {
             self.through = self.saved.through;
         }
-        self.own = Told::default();
+        self.own = ReportedState::default();
         self.stand(Standing::Rebuilt);
     }
 
@@ -189,17 +189,17 @@ impl SliceState {
     }
 
     /// The state that a node last reported, if it is intact and reported under the current placement version.
-    pub(super) fn counted(&self, from: NodeId) -> Option<&Told> {
-        self.heard(from).filter(|heard| heard.placement == self.placement)?.told.as_ref()
+    pub(super) fn counted(&self, from: NodeId) -> Option<&ReportedState> {
+        self.heard(from).filter(|heard| heard.placement == self.placement)?.reported.as_ref()
     }
 
     /// Whether another replica has reported this mutation ID.
-    pub(super) fn is_reported_by_peer(&self, name: MutationName) -> bool {
-        self.others.iter().filter_map(|other| self.counted(*other)).any(|told| told.lists(name))
+    pub(super) fn is_reported_by_peer(&self, name: MutationId) -> bool {
+        self.others.iter().filter_map(|other| self.counted(*other)).any(|reported| reported.lists(name))
     }
 
     /// Whether another replica's report allows a mutation below the closed timestamp to be logged.
-    pub(super) fn admits(&self, name: MutationName) -> bool {
+    pub(super) fn admits(&self, name: MutationId) -> bool {
         self.draining.is_none() && self.is_reported_by_peer(name)
     }
 
@@ -208,13 +208,13 @@ impl SliceState {
     pub(super) fn evaluate(&mut self, low: Stamp, now: Instant) {
         self.track_missing(now);
 
-        let floors = self.floors();
+        let watermarks = self.watermarks();
         let phase = std::mem::take(&mut self.phase);
-        let Some(sets) = self.sets(&floors) else { return };
+        let Some(sets) = self.sets(&watermarks) else { return };
 
         let mut reached = None;
         if let Phase::Waiting(mut candidate) = phase {
-            floors.settle(&mut candidate.names);
+            watermarks.settle(&mut candidate.names);
             if !sets.iter().all(|set| set.covers(&candidate.names)) {
                 self.phase = Phase::Waiting(candidate);
                 return;
@@ -236,22 +236,22 @@ impl SliceState {
 
     /// The set of every replica without the incarnations that `floors` settles, this replica's first. `None` if any
     /// replica has no valid report.
-    fn sets(&self, floors: &Floors) -> Option<Vec<Cow<'_, ReceivedSet>>> {
+    fn sets(&self, watermarks: &IncarnationWatermarks) -> Option<Vec<Cow<'_, ReceivedSet>>> {
         if self.placement == 0 || self.standing != Standing::Whole || self.draining.is_some() {
             return None;
         }
-        let told = std::iter::once(Some(&self.own)).chain(self.others.iter().map(|other| self.counted(*other)));
-        told.map(|told| Some(told?.above(floors))).collect()
+        let reported = std::iter::once(Some(&self.own)).chain(self.others.iter().map(|other| self.counted(*other)));
+        reported.map(|reported| Some(reported?.above(watermarks))).collect()
     }
 
     /// The highest incarnation watermarks in any valid report. Only intact replicas report them, and theirs are
     /// reliable.
-    fn floors(&self) -> Floors {
-        let mut floors = self.own.floors().clone();
-        for told in self.others.iter().filter_map(|other| self.counted(*other)) {
-            floors.join(told.floors());
+    fn watermarks(&self) -> IncarnationWatermarks {
+        let mut watermarks = self.own.watermarks().clone();
+        for reported in self.others.iter().filter_map(|other| self.counted(*other)) {
+            watermarks.join(reported.watermarks());
         }
-        floors
+        watermarks
     }
 
     /// The watermarks that the manifest may save: the reconciled watermark, and the incarnation watermarks that follow
@@ -267,7 +267,7 @@ impl SliceState {
     ) -> Reconciled {
         let through = self.through(low);
         if self.standing != Standing::Whole {
-            return Reconciled { through, floors: self.own.floors().clone() };
+            return Reconciled { through, watermarks: self.own.watermarks().clone() };
         }
 
         let settled = if awaits_stable { through.min(self.stable.through) } else { through };
@@ -275,10 +275,10 @@ impl SliceState {
 
         // A peer's watermark is adopted only once it is stable here too, because this node may be the only peer that a
         // rolled-back node reaches.
-        let mut floors = self.own.floors().clone();
-        let known = self.floors();
-        for (origin, floor) in known.by_origin().filter(|(_, floor)| !awaits_stable || *floor <= below) {
-            floors.raise(origin, floor);
+        let mut watermarks = self.own.watermarks().clone();
+        let known = self.watermarks();
+        for (origin, watermark) in known.by_origin().filter(|(_, watermark)| !awaits_stable || *watermark <= below) {
+            watermarks.raise(origin, watermark);
         }
 
         let has_room = self.own.set().runs().count() <= KEPT_INCARNATIONS_MAX;
@@ -287,21 +287,21 @@ impl SliceState {
         let mut earlier: Option<NodeId> = None;
         for (origin, incarnation, _) in self.own.set().runs() {
             if earlier == Some(origin) && incarnation <= below {
-                floors.raise(origin, incarnation);
+                watermarks.raise(origin, incarnation);
             }
             if incarnation < latest(origin) && latest(origin) <= below {
-                floors.raise(origin, latest(origin));
+                watermarks.raise(origin, latest(origin));
             }
             earlier = Some(origin);
         }
 
         // A range would only add bytes where none of its nodes has coordinated.
         for origins in retired.ranges.iter().filter(|_| retired.by <= below) {
-            if floors.has_any_of(*origins) || known.has_any_of(*origins) {
-                floors.retire(*origins);
+            if watermarks.has_any_of(*origins) || known.has_any_of(*origins) {
+                watermarks.retire(*origins);
             }
         }
-        Reconciled { through, floors }
+        Reconciled { through, watermarks }
     }
 
     /// Updates `wanted` and `missing`. Under load some mutation is always in flight, so the age of `missing` counts
@@ -311,7 +311,7 @@ impl SliceState {
             self.wanted = ReceivedSet::default();
         }
 
-        let lacking = self.all_holes();
+        let lacking = self.all_missing_mutations();
         if !self.wanted.is_empty() && self.others.iter().all(|other| self.counted(*other).is_some()) {
             // A replica may have lost the only copy since the handshake.
             self.wanted = self.wanted.intersection(&lacking);
@@ -324,7 +324,8 @@ impl SliceState {
 
     /// Whether this replica has everything that its peers held at the handshake. Settled mutations count as present.
     pub(super) fn has_wanted_mutations(&self) -> bool {
-        self.wanted.is_empty() || self.own.lacks(&Told::new(self.wanted.clone(), Floors::default())).is_empty()
+        self.wanted.is_empty()
+            || self.own.lacks(&ReportedState::new(self.wanted.clone(), IncarnationWatermarks::default())).is_empty()
     }
 
     /// Whether this replica may lack mutations, or awaits a rebuild.
@@ -338,16 +339,16 @@ impl SliceState {
     }
 
     /// The missing mutations, grouped by the peer that has reported them.
-    pub(super) fn holes(&self) -> Vec<(NodeId, ReceivedSet)> {
-        let told = self.heard.iter().filter_map(|(node, heard)| Some((*node, heard.told.as_ref()?)));
-        let lacks = told.map(|(node, told)| (node, self.own.lacks(told)));
+    pub(super) fn missing_mutations(&self) -> Vec<(NodeId, ReceivedSet)> {
+        let reported = self.heard.iter().filter_map(|(node, heard)| Some((*node, heard.reported.as_ref()?)));
+        let lacks = reported.map(|(node, reported)| (node, self.own.lacks(reported)));
         lacks.filter(|(_, names)| !names.is_empty()).collect()
     }
 
-    /// The union of the [`SliceState::holes`].
-    pub(super) fn all_holes(&self) -> ReceivedSet {
+    /// The union of the [`SliceState::missing_mutations`].
+    pub(super) fn all_missing_mutations(&self) -> ReceivedSet {
         let mut all = ReceivedSet::default();
-        for (_, names) in &self.holes() {
+        for (_, names) in &self.missing_mutations() {
             all.union(names);
         }
         all

@@ -8,11 +8,11 @@ use trefoil_model::Stamp;
 use trefoil_model::catch_up::AHEAD_MAX_US;
 
 use super::Exchange;
-use crate::received::namer::CEILING_STEP_US_MAX;
+use crate::received::id_allocator::CLOCK_BOUND_STEP_US_MAX;
 
 /// The margin in microseconds that makes a rollback detectable. Once a replica has reported a closed timestamp this far
 /// after some moment, that timestamp exceeds the clock bound in any copy of its data directory from before the moment.
-pub const ROLLBACK_MARGIN_US: i64 = CEILING_STEP_US_MAX + 2 * AHEAD_MAX_US;
+pub const ROLLBACK_MARGIN_US: i64 = CLOCK_BOUND_STEP_US_MAX + 2 * AHEAD_MAX_US;
 
 /// The stable watermark of one keyspace vnode.
 #[derive(Debug, Clone, Copy, Default)]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{MutationName, NodeId, VnodeBits};
+use trefoil_model::{MutationId, NodeId, VnodeBits};
 
 use super::{Arrival, Exchange};
 use crate::received::Slice;
@@ -21,12 +21,12 @@ pub enum Whereabouts {
 
 impl Exchange {
     /// Finds out which replicas have a mutation that `node` has missed.
-    pub fn whereabouts(&self, slice: Slice, name: MutationName, node: NodeId) -> Whereabouts {
+    pub fn whereabouts(&self, slice: Slice, name: MutationId, node: NodeId) -> Whereabouts {
         let Some(state) = self.slices.get(&slice) else { return Whereabouts::Nowhere };
 
-        let told = if node == self.own { Some(&state.own) } else { state.counted(node) };
-        let is_settled = name.incarnation < state.own.floors().of(name.origin);
-        if is_settled || told.is_some_and(|told| told.lists(name)) {
+        let reported = if node == self.own { Some(&state.own) } else { state.counted(node) };
+        let is_settled = name.incarnation < state.own.watermarks().of(name.origin);
+        if is_settled || reported.is_some_and(|reported| reported.lists(name)) {
             return Whereabouts::There;
         }
 
@@ -41,7 +41,7 @@ impl Exchange {
 
     /// The ID of a record from another replica's log. `None` if the record is too old to be logged: a tombstone that
     /// covers it may have been purged, so it can come only with its whole vnode.
-    pub fn id_if_acceptable(&self, record: Bytes, bits: VnodeBits) -> Option<(Slice, MutationName)> {
+    pub fn id_if_acceptable(&self, record: Bytes, bits: VnodeBits) -> Option<(Slice, MutationId)> {
         let record = CheckedRecord::trusted(record).ok()?;
         let (slice, id) = record.name(bits)?;
         let arrival = self.arrival(slice, id, record.stamp());

@@ -4,7 +4,7 @@
 //! decodes at most a header and a row. Anything more, especially a range tombstone, is left to the streams.
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Deletion, Direction, Glance, Lone, PartitionKey, ReadCost, Result, Slice};
+use trefoil_model::{Deletion, Direction, PartitionKey, PointLookup, ReadCost, Result, SingleRow, Slice};
 
 use super::cursor::{Fetch, IndexCursor};
 use super::rows::begins_before;
@@ -27,13 +27,13 @@ pub struct Point<'a> {
 impl Sstable {
     /// Looks up the point, with the same result as [`Sstable::partition`]. The file is skipped if it cannot change
     /// `seen`, the result from the other sources so far.
-    pub fn glance(
+    pub fn point_lookup(
         &self,
         point: &Point<'_>,
-        seen: &Glance<EncodedRow>,
+        seen: &PointLookup<EncodedRow>,
         access: Access,
         cost: &mut ReadCost,
-    ) -> Result<Glance<EncodedRow>> {
+    ) -> Result<PointLookup<EncodedRow>> {
         let Point { key, slice, row } = point;
         let is_seen = || Ok::<_, trefoil_model::Error>(row.is_some() && !self.may_change(seen)?);
         let index = &mut IndexCursor::new(Fetch::Cached(access));
@@ -46,30 +46,30 @@ impl Sstable {
         let first = if matters { self.block_of(index, point)? } else { None };
         let Some(number) = first else {
             cost.sstables_skipped += 1;
-            return Ok(Glance::Absent);
+            return Ok(PointLookup::Absent);
         };
 
         cost.sstables_read += 1;
         let block = self.block_for(number, index, cost, row.is_some())?;
-        let Some(span) = block.span(key) else { return Ok(Glance::Absent) };
+        let Some(span) = block.span(key) else { return Ok(PointLookup::Absent) };
 
         let from = block.seek(span, |place| place <= slice.start.bytes().as_ref());
         if block.in_force_before(from, span).is_some() {
-            return Ok(Glance::More);
+            return Ok(PointLookup::More);
         }
         let to = block.seek(Span { start: from, ..span }, |place| place < slice.end.bytes().as_ref());
         if to > from + 1 || (to == block.len() && self.continues(index, number + 1, key, Some(&slice.end))?) {
-            return Ok(Glance::More);
+            return Ok(PointLookup::More);
         }
         if block.has_changes(Span { start: from, end: to, ..span }) {
-            return Ok(Glance::More);
+            return Ok(PointLookup::More);
         }
 
-        let row = (to > from).then(|| block.lone_row(from)).transpose();
+        let row = (to > from).then(|| block.decode_single_row(from)).transpose();
         let row = row.map_err(|error| index.placed(self, error, number))?;
         cost.rows += u64::from(row.is_some());
         let (deletion, static_row) = self.header(number, &block, span, index, cost)?;
-        Lone { deletion, static_row, row }.shadowed().map(Glance::Lone)
+        SingleRow { deletion, static_row, row }.shadowed().map(PointLookup::SingleRow)
     }
 
     /// Whether a lookup can see anything of this file, by its statistics and its filter.

@@ -25,7 +25,7 @@ use crate::sstable::reader::Sstable;
 type OfEach<T> = SmallVec<T, 16>;
 
 impl Sstable {
-    /// Prefetches into the CPU caches the memory that [`Sstable::glance`] will touch for these points, as far as their
+    /// Prefetches into the CPU caches the memory that [`Sstable::point_lookup`] will touch for these points, as far as their
     /// blocks are cached.
     pub fn prefetch(&self, points: &[Point<'_>]) {
         let blocks = self.cached_blocks(points);

@@ -13,7 +13,7 @@ use trefoil_model::{
 use super::blocks::Blocks;
 use super::cursor::{Fetch, IndexCursor};
 use super::rows::{Rows, Selection, Whereabouts};
-use super::sequential::Through;
+use super::sequential::SequentialScan;
 use crate::sstable::block::{Block, Span, StaticRow};
 use crate::sstable::filter::RowHash;
 use crate::sstable::reader::Sstable;
@@ -79,11 +79,11 @@ impl Sstable {
     }
 
     /// Streams the whole file forward, with large reads that bypass the cache.
-    pub fn read_through(self: &Arc<Self>) -> Result<FragmentStream> {
+    pub fn scan_sequentially(self: &Arc<Self>) -> Result<FragmentStream> {
         self.read_through_counted(Arc::default())
     }
 
-    /// Like `read_through`, but adds the bytes of the blocks to `read` as they are read.
+    /// Like `scan_sequentially`, but adds the bytes of the blocks to `read` as they are read.
     pub fn read_through_counted(self: &Arc<Self>, read: Arc<AtomicU64>) -> Result<FragmentStream> {
         Ok(ended(Everything(self.through(read)?)))
     }
@@ -136,7 +136,7 @@ impl<S: Stream<EncodedRow>> Stream<EncodedRow> for Ended<S> {
 }
 
 /// A stream over a whole file.
-struct Everything(Through);
+struct Everything(SequentialScan);
 
 impl Stream<EncodedRow> for Everything {
     fn next(&mut self) -> Result<Option<Fragment<EncodedRow>>> {

@@ -22,7 +22,7 @@ use crate::sstable::block::{Block, Span};
 use crate::sstable::reader::Sstable;
 
 /// A sequential scan of one file. It is positioned before a partition, within one, or at the end of the file.
-pub struct Through {
+pub struct SequentialScan {
     file: Arc<Sstable>,
     ahead: ReadAhead,
     number: u32,
@@ -45,14 +45,14 @@ pub struct Through {
 
 impl Sstable {
     /// Begins a sequential scan of the whole file. The bytes that it reads are added to `read`.
-    pub fn through(self: &Arc<Self>, read: Arc<AtomicU64>) -> Result<Through> {
+    pub fn through(self: &Arc<Self>, read: Arc<AtomicU64>) -> Result<SequentialScan> {
         let mut ahead = ReadAhead::new(self, read);
         let block = if self.blocks() > 0 { Some(ahead.block(0, None)?) } else { None };
         if block.as_ref().is_some_and(|block| block.continued().is_some()) {
             return Err(self.corrupt("the first block continues a partition"));
         }
 
-        let mut through = Through {
+        let mut through = SequentialScan {
             file: Arc::clone(self),
             ahead,
             number: 0,
@@ -70,7 +70,7 @@ impl Sstable {
     }
 }
 
-impl Through {
+impl SequentialScan {
     /// The header of the next partition. Returns `None` at the end of the file, and from entering a partition until
     /// that partition ends.
     pub fn next_partition(&self) -> Option<&PartitionHeader<EncodedRow>> {

@@ -16,7 +16,7 @@
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::row::view::{KindView, Part, RowView};
-use trefoil_model::{Deletion, Direction, Glance, Lone, PartitionKey, Result, ScanRange, Slice};
+use trefoil_model::{Deletion, Direction, PartitionKey, PointLookup, Result, ScanRange, SingleRow, Slice};
 
 use super::cursor::{Fetch, IndexCursor};
 use super::rows::begins_before;
@@ -117,8 +117,8 @@ impl Sstable {
     /// - The file has no tombstones and no static rows.
     /// - All its data is older than every part of that row.
     /// - The row has a marker, and a cell that is not a counter for each column that occurs in the file's rows.
-    pub(super) fn may_change(&self, seen: &Glance<EncodedRow>) -> Result<bool> {
-        let Glance::Lone(Lone { row: Some((_, row)), .. }) = seen else { return Ok(true) };
+    pub(super) fn may_change(&self, seen: &PointLookup<EncodedRow>) -> Result<bool> {
+        let PointLookup::SingleRow(SingleRow { row: Some((_, row)), .. }) = seen else { return Ok(true) };
         let (Some((_, newest)), Some(columns)) = (self.stats.timestamps, &self.stats.row_columns) else {
             return Ok(true);
         };

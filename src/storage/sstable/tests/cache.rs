@@ -50,7 +50,7 @@ fn compaction_leaves_the_cache_as_it_is() {
     let file = cached(&data, 1 << 20);
     (0..10).for_each(|row| drop(look_up(&file, row, Access::Disk).unwrap()));
     let before = file.cache_usage();
-    let mut all = file.read_through().unwrap();
+    let mut all = file.scan_sequentially().unwrap();
     assert_eq!(collect(&mut all).unwrap().len(), 201);
     assert_eq!(file.cache_usage(), before);
 }

@@ -48,7 +48,7 @@ pub(super) fn copied(
 }
 
 pub(super) fn all_of(file: &Arc<Sstable>) -> Result<Vec<Fragment<EncodedRow>>> {
-    collect(&mut file.read_through()?)
+    collect(&mut file.scan_sequentially()?)
 }
 
 /// The tokens of some vnodes, as few ranges as there can be.

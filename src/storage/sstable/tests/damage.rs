@@ -53,7 +53,7 @@ fn use_all(vfs: &MemoryVfs) -> Result<Vec<Fragment<EncodedRow>>> {
         }
     }
     collect(&mut file.scan(ScanRange::default(), &[Slice::all()], Direction::Reverse, Access::Disk)?)?;
-    collect(&mut file.read_through()?)
+    collect(&mut file.scan_sequentially()?)
 }
 
 #[test]

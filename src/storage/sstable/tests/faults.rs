@@ -151,7 +151,7 @@ fn b113_rows_of_every_size_around_a_block_come_back() {
         let cells = vec![(ColumnId(3), Cell { timestamp: Timestamp(1), kind: zeros })];
         data.at(1).rows.insert(clustering(1, 1), EncodedRow::encode(&Row { cells, ..Row::default() }));
         let file = data.file(BLOCK);
-        assert!(collect(&mut file.read_through().unwrap()).unwrap() == data.all(), "{len} bytes");
+        assert!(collect(&mut file.scan_sequentially().unwrap()).unwrap() == data.all(), "{len} bytes");
     }
 }
 

@@ -173,7 +173,7 @@ proptest! {
         let vfs = disk();
         let meta = data.build(&vfs, block);
         let file = open(&vfs).unwrap();
-        prop_assert_eq!(collect(&mut file.read_through().unwrap()).unwrap(), data.all());
+        prop_assert_eq!(collect(&mut file.scan_sequentially().unwrap()).unwrap(), data.all());
         prop_assert_eq!(through(&file), data.all());
         prop_assert_eq!(file.cache_usage().0, 0);
         file.verify(&meta.hash).unwrap();

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use trefoil_model::codec::compress::SmallBlocks;
-use trefoil_model::{Error, Glance};
+use trefoil_model::{Error, PointLookup};
 
 use super::super::cache::SAMPLED_ONE_IN;
 use super::*;
@@ -147,9 +147,10 @@ fn large_and_damaged_blocks_are_left_to_a_thread_that_may_block() {
 fn is_kept(file: &Sstable, key: u32, access: Access) -> bool {
     let key = partition_key(key);
     let point = Point { key: &key, slice: one(1), row: rows_sought(&key, &[one(1)]).pop() };
-    let found = with_nonblocking_reads(|| file.glance(&point, &Glance::Absent, access, &mut ReadCost::default()));
-    assert!(matches!(found, Ok(Glance::Lone(_))));
-    file.glance(&point, &Glance::Absent, Access::CachedOnly, &mut ReadCost::default()).is_ok()
+    let found =
+        with_nonblocking_reads(|| file.point_lookup(&point, &PointLookup::Absent, access, &mut ReadCost::default()));
+    assert!(matches!(found, Ok(PointLookup::SingleRow(_))));
+    file.point_lookup(&point, &PointLookup::Absent, Access::CachedOnly, &mut ReadCost::default()).is_ok()
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Format 4: reads across leaves, leaves that are unavailable, and what a file costs in reads and memory.
 
-use trefoil_model::{Class, Error, Glance, Vnode};
+use trefoil_model::{Class, Error, PointLookup, Vnode};
 
 use super::super::format::{self, BLOCK_CRC_BYTES, HEADER_BYTES};
 use super::damage::{bytes_of, extent, with_bytes};
@@ -68,8 +68,9 @@ fn a_deletion_or_static_row_is_seen_from_every_leaf_of_its_partition() {
         for b in (3..96).step_by(2) {
             assert_read_as_written(&file, &data, &[one(b)]);
             let point = Point { key: &key, slice: one(b), row: rows_sought(&key, &[one(b)]).pop() };
-            let found = file.glance(&point, &Glance::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
-            assert!(!matches!(found, Glance::Absent), "row {b}");
+            let found =
+                file.point_lookup(&point, &PointLookup::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
+            assert!(!matches!(found, PointLookup::Absent), "row {b}");
         }
     }
 }
@@ -108,7 +109,7 @@ fn a_read_that_must_not_block_never_touches_the_file() {
     for b in [50, 51] {
         let points = [Point { key: &key, slice: one(b), row: rows_sought(&key, &[one(b)]).pop() }];
         file.prefetch(&points);
-        not_cached(file.glance(&points[0], &Glance::Absent, access, cost).map(drop));
+        not_cached(file.point_lookup(&points[0], &PointLookup::Absent, access, cost).map(drop));
         not_cached(file.plain_rows(&key, &one(b), &[], Direction::Reverse, access, cost).map(drop));
         not_cached(read(&file, &key, &[one(b)], Direction::Forward, access).map(drop));
     }
@@ -248,7 +249,7 @@ fn background_work_reads_each_leaf_once_and_leaves_the_cache_alone() {
     };
     // The last leaf may have no header.
     assert!((pages - 1..=pages).contains(&pages_read_by(&probe)));
-    assert_eq!(pages_read_by(&|| drop(collect(&mut file.read_through().unwrap()).unwrap())), pages);
+    assert_eq!(pages_read_by(&|| drop(collect(&mut file.scan_sequentially().unwrap()).unwrap())), pages);
     file.verify_unlisted().unwrap();
 
     let tokens = [VnodeBits::new(3).unwrap().range(Vnode(5))];

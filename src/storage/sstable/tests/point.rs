@@ -1,6 +1,6 @@
 //! What a read touches: a point lookup one block, and a thread that must not block none.
 
-use trefoil_model::{Error, Glance};
+use trefoil_model::{Error, PointLookup};
 
 use super::*;
 use crate::sstable::Point;
@@ -66,7 +66,7 @@ fn a_row_that_is_not_there_costs_nothing_unless_the_file_says_more_of_the_partit
         let is_read = |b: &i32| {
             let (slice, mut cost) = (Slice::one(&clustering(1, *b)), ReadCost::default());
             let row = rows_sought(&key, std::slice::from_ref(&slice)).pop();
-            file.glance(&Point { key: &key, slice, row }, &Glance::Absent, Access::Disk, &mut cost).unwrap();
+            file.point_lookup(&Point { key: &key, slice, row }, &PointLookup::Absent, Access::Disk, &mut cost).unwrap();
             cost.sstables_read > 0
         };
         assert!((0..100).map(|b| b * 2).all(|b| is_read(&b)), "a row is hidden");
@@ -95,7 +95,7 @@ fn prefetching_finds_the_headers_of_what_is_cached_and_changes_nothing() {
     assert_eq!(file.cache_usage(), (0, 0, 0), "a block was read, or counted as missed");
 
     for point in &points {
-        file.glance(point, &Glance::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
+        file.point_lookup(point, &PointLookup::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
     }
     let usage = file.cache_usage();
     file.prefetch(&points);
@@ -113,9 +113,9 @@ fn a_lookup_answers_rows_that_are_copied_and_rows_that_share_their_block() {
     let (file, key) = (data.file(16 << 10), partition_key(0));
     for (b, len) in (0..).zip(lengths) {
         let point = Point { key: &key, slice: Slice::one(&clustering(1, b)), row: None };
-        let found = file.glance(&point, &Glance::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
-        let Glance::Lone(lone) = found else { panic!("{len} bytes: {found:?}") };
-        assert_eq!(lone.row, Some((clustering(1, b), row(5, len))));
+        let found = file.point_lookup(&point, &PointLookup::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
+        let PointLookup::SingleRow(single) = found else { panic!("{len} bytes: {found:?}") };
+        assert_eq!(single.row, Some((clustering(1, b), row(5, len))));
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use trefoil_model::change_log::{Change, PartKey, rows_of};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{
-    ClusteringKey, Corrupt, Direction, Error, Fragment, Merge, MutationName, PartitionKey, ReadCost, Result, Slice,
+    ClusteringKey, Corrupt, Direction, Error, Fragment, Merge, MutationId, PartitionKey, ReadCost, Result, Slice,
     Stamp, Stream, TableId, Vnode,
 };
 
@@ -41,7 +41,7 @@ impl<'a> ChangeReader<'a> {
     }
 
     /// Selects ascending ranges of IDs. Changes up to the HLC timestamp `settled` may be left out. Blocks.
-    pub fn seek(&self, ids: &[RangeInclusive<MutationName>], settled: Stamp) -> Result<Changes> {
+    pub fn seek(&self, ids: &[RangeInclusive<MutationId>], settled: Stamp) -> Result<Changes> {
         let sources = self.sources(ids, settled).map_err(|error| self.on_failure(error))?;
         Ok(Changes(Merge::new(sources, Direction::Forward)))
     }
@@ -55,7 +55,7 @@ impl<'a> ChangeReader<'a> {
         self.store.quarantines().on_failed_read(&self.table, error, Access::Disk)
     }
 
-    fn sources(&self, ids: &[RangeInclusive<MutationName>], mut settled: Stamp) -> Result<Vec<FragmentStream>> {
+    fn sources(&self, ids: &[RangeInclusive<MutationId>], mut settled: Stamp) -> Result<Vec<FragmentStream>> {
         let slices: Vec<Slice> = ids.iter().map(rows_of).collect::<Result<_>>()?;
         let mut sources: Vec<FragmentStream> = Vec::new();
         for memtable in self.view.memtables() {
@@ -102,16 +102,16 @@ impl<'a> ChangeReader<'a> {
 }
 
 /// The first of `ids`, if all are of one incarnation.
-fn first_of_one_incarnation(ids: &[RangeInclusive<MutationName>]) -> Option<MutationName> {
+fn first_of_one_incarnation(ids: &[RangeInclusive<MutationId>]) -> Option<MutationId> {
     let first = *ids.first()?.start();
     let last = *ids.last()?.end();
     ((first.origin, first.incarnation) == (last.origin, last.incarnation)).then_some(first)
 }
 
 /// If all of `ids` are of one incarnation, its IDs before them.
-fn preceding(ids: &[RangeInclusive<MutationName>]) -> Option<RangeInclusive<MutationName>> {
+fn preceding(ids: &[RangeInclusive<MutationId>]) -> Option<RangeInclusive<MutationId>> {
     let first = first_of_one_incarnation(ids).filter(|first| first.sequence > 1)?;
-    Some(MutationName { sequence: 1, ..first }..=MutationName { sequence: first.sequence - 1, ..first })
+    Some(MutationId { sequence: 1, ..first }..=MutationId { sequence: first.sequence - 1, ..first })
 }
 
 /// Raises `settled` to just below the timestamp of the first row.

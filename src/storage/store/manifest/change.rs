@@ -33,7 +33,7 @@ use uuid::Uuid;
 
 use super::vnode_runs;
 use crate::commitlog::Position;
-use crate::received::told::{Floors, Reconciled};
+use crate::received::reported_state::{IncarnationWatermarks, Reconciled};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::snapshot::TableInfo;
 use crate::sstable::SstableMeta;
@@ -385,7 +385,7 @@ impl State {
                 self.withdrawn.insert(slice, placement);
                 self.received.remove(&slice);
                 if let Some(held) = self.reconciled.get_mut(&slice) {
-                    held.floors = Floors::default();
+                    held.watermarks = IncarnationWatermarks::default();
                 }
             }
             Change::Rebuilt(keyspace, vnode, position) => {
@@ -400,7 +400,7 @@ impl State {
             Change::Reconciled(keyspace, vnode, reconciled) => {
                 let held = self.reconciled.entry((keyspace, vnode)).or_default();
                 held.through = reconciled.through.max(held.through);
-                held.floors.join(&reconciled.floors);
+                held.watermarks.join(&reconciled.watermarks);
             }
             Change::PurgedThrough(keyspace, vnode, stamp) => {
                 let held = self.purged_through.entry((keyspace, vnode)).or_insert(stamp);

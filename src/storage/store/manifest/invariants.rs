@@ -56,7 +56,7 @@ pub(in crate::store) fn assert_sets_grow(state: &State, changes: &[Change]) {
 
         let mut lost = saved.difference(set);
         if let Some(reconciled) = state.reconciled.get(&slice) {
-            reconciled.floors.settle(&mut lost);
+            reconciled.watermarks.settle(&mut lost);
         }
         invariant!(lost.is_empty(), "vnode {} of keyspace {} loses {} mutation IDs", vnode.0, keyspace.0, lost.count());
     }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::reconcile::merge_deletions;
 use trefoil_model::{
-    Bound, Direction, Error, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, Reserve,
-    Result, RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange,
+    Bound, Direction, Error, Merge, Page, PageEnd, PagePosition, PartitionKey, PointLookup, ReadCommand, ReadCost,
+    Reserve, Result, RowPosition, ScanRange, Slice, Stream, TableId, Target, TokenRange,
 };
 
 use super::integrity::quarantine::Quarantines;
@@ -126,14 +126,14 @@ fn read_point(
 ) -> Result<Option<(Page, ReadCost)>> {
     let Point { key, slice, .. } = point;
     let mut cost = ReadCost::default();
-    let lone = match point::look_up(view, point, access, &mut cost)? {
-        Glance::More => return Ok(None),
-        Glance::Absent => return Ok(Some((Page { entries: Bytes::new(), end: PageEnd::Complete }, cost))),
-        Glance::Lone(lone) => lone,
+    let single = match point::look_up(view, point, access, &mut cost)? {
+        PointLookup::More => return Ok(None),
+        PointLookup::Absent => return Ok(Some((Page { entries: Bytes::new(), end: PageEnd::Complete }, cost))),
+        PointLookup::SingleRow(single) => single,
     };
 
     let mut page = PageBuilder::new(command, spec, *slice == Slice::all());
-    let cut = page.add_point_result(key, lone)?;
+    let cut = page.add_point_result(key, single)?;
 
     let is_left = |cut: &PagePosition| match &cut.row {
         RowPosition::After(key) => key.is_after_before(&slice.end),

@@ -5,8 +5,8 @@ use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{put_entry, put_header, put_row_bytes};
 use trefoil_model::codec::row::{self, Touch};
 use trefoil_model::{
-    Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey,
-    ReadCommand, Reserve, Result, RowPosition, Step, Stream,
+    Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Merge, PagePosition, PartitionHeader, PartitionKey,
+    ReadCommand, Reserve, Result, RowPosition, SingleRow, Step, Stream,
 };
 
 use super::kway_merge::KWayMerge;
@@ -139,14 +139,14 @@ impl<'a> PageBuilder<'a> {
     pub(super) fn add_point_result(
         &mut self,
         key: &PartitionKey,
-        lone: Lone<EncodedRow>,
+        single: SingleRow<EncodedRow>,
     ) -> Result<Option<PagePosition>> {
-        if lone.says_nothing() {
+        if single.says_nothing() {
             return Ok(None);
         }
 
-        self.out.reserve(lone_bytes(key, &lone));
-        let Lone { deletion, static_row, row } = lone;
+        self.out.reserve(lone_bytes(key, &single));
+        let SingleRow { deletion, static_row, row } = single;
         self.begin_partition(PartitionHeader { key: key.clone(), deletion, static_row })?;
 
         if let Some((key, row)) = row
@@ -319,10 +319,10 @@ impl<'a> PageBuilder<'a> {
 }
 
 /// An upper estimate of the encoded size of a partition with at most one row, in bytes.
-fn lone_bytes(key: &PartitionKey, lone: &Lone<EncodedRow>) -> usize {
+fn lone_bytes(key: &PartitionKey, single: &SingleRow<EncodedRow>) -> usize {
     const BESIDE_KEYS_AND_ROWS: usize = 48;
-    let row = lone.row.as_ref().map_or(0, |(key, row)| key.bytes().len() + row.bytes().len());
-    let static_row = lone.static_row.as_ref().map_or(0, |row| row.bytes().len());
+    let row = single.row.as_ref().map_or(0, |(key, row)| key.bytes().len() + row.bytes().len());
+    let static_row = single.static_row.as_ref().map_or(0, |row| row.bytes().len());
     BESIDE_KEYS_AND_ROWS + key.bytes().len() + row + static_row
 }
 

@@ -3,7 +3,7 @@
 //! one row in the slice.
 
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Direction, Glance, Order, PartitionKey, ReadCommand, ReadCost, Result, Slice, Target, Type};
+use trefoil_model::{Direction, Order, PartitionKey, PointLookup, ReadCommand, ReadCost, Result, Slice, Target, Type};
 
 use crate::sstable::{Access, Point, RowHash};
 use crate::store::tables::view::View;
@@ -45,29 +45,29 @@ pub(super) fn look_up(
     point: &Point<'_>,
     access: Access,
     cost: &mut ReadCost,
-) -> Result<Glance<EncodedRow>> {
-    let mut glance = Glance::Absent;
+) -> Result<PointLookup<EncodedRow>> {
+    let mut lookup = PointLookup::Absent;
     for memtable in view.memtables() {
-        glance = glance.merge(memtable.glance(point.key, &point.slice))?;
-        if matches!(glance, Glance::More) {
-            return Ok(glance);
+        lookup = lookup.merge(memtable.point_lookup(point.key, &point.slice))?;
+        if matches!(lookup, PointLookup::More) {
+            return Ok(lookup);
         }
     }
 
-    cost.rows += glance.rows();
+    cost.rows += lookup.rows();
     for file in view.files.at(point) {
-        if let Some(deletion) = glance.deletion()
+        if let Some(deletion) = lookup.deletion()
             && file.sstable.is_older_than(deletion)
         {
             break;
         }
-        let found = file.sstable.glance(point, &glance, access, cost)?;
-        glance = glance.merge(found)?;
-        if matches!(glance, Glance::More) {
+        let found = file.sstable.point_lookup(point, &lookup, access, cost)?;
+        lookup = lookup.merge(found)?;
+        if matches!(lookup, PointLookup::More) {
             break;
         }
     }
 
     cost.sstables_skipped = view.files.len() as u64 - cost.sstables_read;
-    Ok(glance)
+    Ok(lookup)
 }

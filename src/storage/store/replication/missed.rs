@@ -35,15 +35,15 @@ impl StreamSender<'_> {
         let adopted = adopted.filter(|(closed, _)| watermark <= *closed).map(|(_, floor)| floor);
         let adopted = if watermark <= started { Some(NO_FLOOR) } else { adopted };
 
-        let mut floors = BTreeMap::new();
+        let mut watermarks = BTreeMap::new();
         for (id, table) in self.memory.tables.load_full().iter().filter(|(_, table)| table.spec().keyspace == slice.0) {
             if let Some(floor) = self.missed_floor(table, slice.1, watermark, adopted)? {
                 // The timestamps of a change log are the HLC timestamps of its mutations.
                 let floor = if id.is_change_log() { floor.max(watermark.timestamp()) } else { floor };
-                floors.insert(*id, floor);
+                watermarks.insert(*id, floor);
             }
         }
-        Ok(floors)
+        Ok(watermarks)
     }
 
     /// `adopted` is the floor of the IDs that came without their records, if the replica may lack any of them.
@@ -66,16 +66,16 @@ impl StreamSender<'_> {
             let adopted = adopted.filter(|floor| newest >= *floor);
             logged.into_iter().chain(adopted).min().filter(|_| holds_any(file, &vnodes))
         };
-        let mut floors: Vec<Timestamp> = view.files.iter().filter_map(|file| floor_of_file(file)).collect();
+        let mut watermarks: Vec<Timestamp> = view.files.iter().filter_map(|file| floor_of_file(file)).collect();
 
         let is_new = unflushed.is_some_and(|last| last > watermark);
         for memtable in view.memtables().filter(|_| is_new || adopted.is_some()) {
             let mut all =
                 memtable.scan(ScanRange { after: None, tokens }, &[trefoil_model::Slice::all()], Direction::Forward);
             if let Some(oldest) = least_timestamp(&mut all)? {
-                floors.extend(is_new.then_some(oldest).into_iter().chain(adopted));
+                watermarks.extend(is_new.then_some(oldest).into_iter().chain(adopted));
             }
         }
-        Ok(floors.into_iter().min())
+        Ok(watermarks.into_iter().min())
     }
 }

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
-use trefoil_model::{Error, MutationName, Result, Stamp, Timestamp};
+use trefoil_model::{Error, MutationId, Result, Stamp, Timestamp};
 
 use super::Store;
 use super::manifest::Manifest;
@@ -26,7 +26,7 @@ use super::manifest::change::Change;
 use super::manifest::invariants::assert_sets_grow;
 use super::tables::memory::Memory;
 use super::write::LogWriter;
-use crate::received::told::{Floors, Reconciled, Told};
+use crate::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 use crate::received::{ReceivedSet, Slice};
 use missed::NO_FLOOR;
 
@@ -81,7 +81,7 @@ impl Store {
     }
 
     /// Whether the record with this mutation ID is synced and inserted here.
-    pub fn has_name(&self, slice: Slice, name: MutationName) -> bool {
+    pub fn has_name(&self, slice: Slice, name: MutationId) -> bool {
         self.memory.mutation_ids.lock().has(slice, name)
     }
 
@@ -148,7 +148,7 @@ impl ReplicationState<'_> {
         let mut manifest = self.manifest.lock();
         let known = &manifest.state().reconciled;
         let is_news = |(slice, news): &&(Slice, Reconciled)| {
-            known.get(slice).is_none_or(|held| held.through < news.through || !held.floors.covers(&news.floors))
+            known.get(slice).is_none_or(|held| held.through < news.through || !held.watermarks.covers(&news.watermarks))
         };
         let change =
             |((keyspace, vnode), news): &(Slice, Reconciled)| Change::Reconciled(*keyspace, *vnode, news.clone());
@@ -161,7 +161,7 @@ impl ReplicationState<'_> {
 
         let mut ids = self.memory.mutation_ids.lock();
         for (slice, news) in reconciled {
-            ids.forget(*slice, &news.floors);
+            ids.forget(*slice, &news.watermarks);
         }
         Ok(())
     }
@@ -175,8 +175,8 @@ impl ReplicationState<'_> {
 
     /// Whether `others` include every mutation ID that the vnode had when it was lost. False after a restart, which
     /// forgets these IDs.
-    pub fn is_loss_covered(&self, slice: Slice, others: &Told) -> bool {
+    pub fn is_loss_covered(&self, slice: Slice, others: &ReportedState) -> bool {
         let own = self.memory.mutation_ids.lock().before_loss.get(&slice).cloned();
-        own.is_some_and(|own| others.covers(&Told::new(own, Floors::default())))
+        own.is_some_and(|own| others.covers(&ReportedState::new(own, IncarnationWatermarks::default())))
     }
 }

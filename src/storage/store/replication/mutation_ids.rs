@@ -14,13 +14,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trefoil_model::{KeyspaceId, MutationName, Stamp, Timestamp, Vnode};
+use trefoil_model::{KeyspaceId, MutationId, Stamp, Timestamp, Vnode};
 
 use super::missed::NO_FLOOR;
 use super::ownership::Foreign;
 use crate::commitlog::Position;
 use crate::received::gathered::Gathered;
-use crate::received::told::{Floors, Told};
+use crate::received::reported_state::{IncarnationWatermarks, ReportedState};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::store::change_logs::Arrivals;
 use crate::store::manifest::change::{Change, State};
@@ -171,7 +171,7 @@ impl MutationIds {
     }
 
     /// Whether this replica has the mutation ID and may report it.
-    pub(in crate::store) fn has(&mut self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
+    pub(in crate::store) fn has(&mut self, slice: (KeyspaceId, Vnode), name: MutationId) -> bool {
         self.sets().get(&slice).is_some_and(|set| set.contains(name))
     }
 
@@ -197,10 +197,10 @@ impl MutationIds {
 
     /// Drops the IDs of incarnations below the incarnation watermarks in `settled`, which need not be reported any
     /// more.
-    pub(in crate::store) fn forget(&mut self, slice: Slice, settled: &Floors) {
+    pub(in crate::store) fn forget(&mut self, slice: Slice, settled: &IncarnationWatermarks) {
         self.sets();
         let Some(set) = self.sets.get_mut(&slice) else { return };
-        *set = Told::new(std::mem::take(set), settled.clone()).set().clone();
+        *set = ReportedState::new(std::mem::take(set), settled.clone()).set().clone();
     }
 
     /// Returns the sets that have grown since the previous call.
@@ -211,7 +211,7 @@ impl MutationIds {
     }
 
     /// Notes that the record that ends at `end` is inserted.
-    pub(in crate::store) fn on_inserted(&mut self, end: Position, name: Option<((KeyspaceId, Vnode), MutationName)>) {
+    pub(in crate::store) fn on_inserted(&mut self, end: Position, name: Option<((KeyspaceId, Vnode), MutationId)>) {
         self.inserted = end.max(self.inserted);
         let Some((place, name)) = name else { return };
         if self.is_ignored(place, end) {

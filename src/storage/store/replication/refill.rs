@@ -21,7 +21,7 @@ use trefoil_model::{Error, KeyspaceId, Result, Stamp, TableId, TokenRange, Vnode
 use super::ownership::Ownership;
 use super::stream::{StreamedFile, token_ranges};
 use crate::received::Slice;
-use crate::received::told::Told;
+use crate::received::reported_state::ReportedState;
 use crate::sstable::{Import, SstableMeta};
 use crate::store::Store;
 use crate::store::changed_rows::ChangedRows;
@@ -40,7 +40,7 @@ pub struct Adoption {
     /// The keyspace vnode.
     pub slice: Slice,
     /// The mutation IDs that its sources reported before their data was read.
-    pub told: Told,
+    pub reported: ReportedState,
     /// The highest purge watermark of its sources, after their data was read.
     pub purged: Stamp,
 }

@@ -24,7 +24,7 @@ use super::ownership::Ownership;
 use super::refill::Adoption;
 use crate::compaction::{Action, Pace};
 use crate::received::Slice;
-use crate::received::told::{Reconciled, Told};
+use crate::received::reported_state::{Reconciled, ReportedState};
 use crate::store::compaction::compacting::Compacting;
 use crate::store::compaction::merge::Merger;
 use crate::store::integrity::quarantine::{QuarantinedMeta, Quarantines};
@@ -129,13 +129,13 @@ impl Ownership<'_> {
 
     /// Returns a rebuilt keyspace vnode to service. All the data of its sources must already be stored here. `told` is
     /// their report from before their data was read, and `purged` is the highest purge watermark of any of them by now.
-    pub fn rebuilt(&self, slice: Slice, told: &Told, purged: Stamp) -> Result<()> {
+    pub fn rebuilt(&self, slice: Slice, reported: &ReportedState, purged: Stamp) -> Result<()> {
         self.log_writer.sync()?;
         let mut manifest = self.manifest.lock();
         if self.memory.marks.load_full().is_foreign(slice) {
             return Err(Error::invalid(format!("cannot rebuild vnode {}", slice.1.0), "it has moved to another node"));
         }
-        self.commit_rebuilt(&mut manifest, &[Adoption { slice, told: told.clone(), purged }], Manifest::commit)
+        self.commit_rebuilt(&mut manifest, &[Adoption { slice, reported: reported.clone(), purged }], Manifest::commit)
     }
 
     /// Returns vnodes to service. The caller has synced the log. `commit` makes the changes durable in one edit; the
@@ -153,13 +153,13 @@ impl Ownership<'_> {
         };
 
         let mut changes = Vec::new();
-        for Adoption { slice, told, purged } in adoptions {
+        for Adoption { slice, reported, purged } in adoptions {
             let through = manifest.state().reconciled.get(slice).map(|held| held.through).unwrap_or_default();
             let (keyspace, vnode) = *slice;
             changes.extend([
                 Change::Rebuilt(keyspace, vnode, from),
-                Change::Received(keyspace, vnode, told.set().clone()),
-                Change::Reconciled(keyspace, vnode, Reconciled { through, floors: told.floors().clone() }),
+                Change::Received(keyspace, vnode, reported.set().clone()),
+                Change::Reconciled(keyspace, vnode, Reconciled { through, watermarks: reported.watermarks().clone() }),
                 Change::PurgedThrough(keyspace, vnode, *purged),
             ]);
         }
@@ -167,8 +167,8 @@ impl Ownership<'_> {
         commit(manifest, changes)?;
 
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
-        for Adoption { slice, told, .. } in adoptions {
-            self.memory.mutation_ids.lock().rebuilt(*slice, told.set(), from);
+        for Adoption { slice, reported, .. } in adoptions {
+            self.memory.mutation_ids.lock().rebuilt(*slice, reported.set(), from);
             self.memory.mutation_ids.lock().before_loss.remove(slice);
             withdrawn.remove(slice);
         }
@@ -272,7 +272,7 @@ pub(in crate::store) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<V
 mod tests {
     use crate::naive::{CLUSTERING, TABLE, partition_key, rows, value};
     use trefoil_model::codec::{CheckedRecord, RecordKind};
-    use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, MutationName, NodeId, Type, VnodeBits};
+    use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, MutationId, NodeId, Type, VnodeBits};
 
     use super::*;
     use crate::compaction::Unpaced;
@@ -310,7 +310,7 @@ mod tests {
 
     /// Writes a file with one partition.
     fn write_file(store: &Store, partition: u8) {
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: u64::from(partition) + 1 };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: u64::from(partition) + 1 };
         let mutation = rows(partition, [(1, value("file", 1))]);
         let record = CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, Stamp(1), &mutation);
         let mut ends = Vec::new();

@@ -141,8 +141,8 @@ impl TableLifecycle<'_> {
         let mut manifest = self.manifest.lock();
         let state = manifest.state();
         let is_left = |id: KeyspaceId| state.tables.values().any(|table| table.keyspace == id);
-        let told = state.keyspaces_with_state();
-        let all = told.union(&self.memory.mutation_ids.lock().keyspaces()).copied().collect::<BTreeSet<_>>();
+        let reported = state.keyspaces_with_state();
+        let all = reported.union(&self.memory.mutation_ids.lock().keyspaces()).copied().collect::<BTreeSet<_>>();
         let gone: BTreeSet<KeyspaceId> = all.into_iter().filter(|id| is_gone(*id) && !is_left(*id)).collect();
         if gone.is_empty() {
             return Ok(());

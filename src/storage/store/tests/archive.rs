@@ -132,7 +132,7 @@ impl Archived {
         let left = self.node.names();
         let lives = |sequence: &u64| {
             let name =
-                trefoil_model::MutationName { origin: trefoil_model::NodeId(5), incarnation: 1, sequence: *sequence };
+                trefoil_model::MutationId { origin: trefoil_model::NodeId(5), incarnation: 1, sequence: *sequence };
             left.contains(name)
         };
         let before = self.log.len();

@@ -303,13 +303,13 @@ fn b098_a_table_that_was_never_flushed_is_replayed() {
 
 /// The range deletions that a stream tells of, by timestamp; `None` where one ends and no other begins.
 fn in_force(mut stream: impl Stream<EncodedRow>) -> Vec<Option<i64>> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while let Some(fragment) = stream.next().unwrap() {
         if let Fragment::Change(_, deletion) = fragment {
-            told.push(deletion.map(|deletion| deletion.timestamp.0));
+            reported.push(deletion.map(|deletion| deletion.timestamp.0));
         }
     }
-    told
+    reported
 }
 
 /// B101: a memtable of which a reader held an earlier version lost a newer range tombstone that began where the older

@@ -7,13 +7,13 @@ use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::frame::put_frame;
-use trefoil_model::{Class, Error, Identity, KeyspaceId, MutationName, NodeId, Stamp, Vnode, VnodeBits};
+use trefoil_model::{Class, Error, Identity, KeyspaceId, MutationId, NodeId, Stamp, Vnode, VnodeBits};
 use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, options, scan, spec};
 use crate::commitlog::Position;
 use crate::received::ReceivedSet;
-use crate::received::told::{Floors, Reconciled};
+use crate::received::reported_state::{IncarnationWatermarks, Reconciled};
 use crate::sstable::SstableMeta;
 use crate::store::integrity::quarantine::Quarantine;
 use crate::store::manifest::Manifest;
@@ -103,7 +103,7 @@ fn the_files_of_a_dropped_table_go_while_it_runs_and_after_a_restart() {
     node.store.table_lifecycle().let_go(0).unwrap();
     assert!(matches!(node.store.read(&scan(), Access::Disk), Err(Error::UnknownTable { .. })));
     assert_eq!(vfs.list(Path::new("/node/data")).unwrap().len(), 1);
-    assert!(reader.files[0].sstable.read_through().unwrap().next().unwrap().is_some());
+    assert!(reader.files[0].sstable.scan_sequentially().unwrap().next().unwrap().is_some());
     // Its records are received all the same.
     let before = node.names();
     node.write(&rows(1, [(2, value("v", 1))]));
@@ -135,9 +135,9 @@ fn names_are_told_when_they_are_durable_and_inserted() {
     // Saved with a flush, and replayed.
     node.flush();
     node.write(&rows(1, [(3, value("v", 1))]));
-    let told = node.names();
+    let reported = node.names();
     let node = node.restart();
-    assert_eq!((node.names(), node.store.last_stamp()), (told, Stamp(3)));
+    assert_eq!((node.names(), node.store.last_stamp()), (reported, Stamp(3)));
 }
 
 #[test]
@@ -182,14 +182,14 @@ fn meta(id: u128) -> SstableMeta {
 }
 
 fn reconciled(through: i64) -> Reconciled {
-    let mut floors = Floors::default();
-    floors.raise(NodeId(1), 2);
-    Reconciled { through: Stamp(through), floors }
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(1), 2);
+    Reconciled { through: Stamp(through), watermarks }
 }
 
 fn every_change() -> Vec<Change> {
     let mut set = ReceivedSet::default();
-    set.add(MutationName { origin: NodeId(1), incarnation: 2, sequence: 3 });
+    set.add(MutationId { origin: NodeId(1), incarnation: 2, sequence: 3 });
     let runs = vec![(Vnode(0), Vnode(1)), (Vnode(3), Vnode(3))];
     vec![
         Change::FileAdded(meta(1)),
@@ -334,12 +334,12 @@ fn a_last_edit_that_has_rotted_is_made_good_or_noticed() {
         node.write(&rows(1, [(row, value("v", 1))]));
         node.flush();
     }
-    let told = node.names();
+    let reported = node.names();
     drop(node);
     // The edit of a flush: the log still holds what it listed.
     lose_last_edit(&vfs);
     let node = Node::on(Arc::new(vfs.clone()));
-    assert_eq!((node.scan(TABLE), node.names()), ("p1 0 1 2 3 4 5 6 7".to_string(), told));
+    assert_eq!((node.scan(TABLE), node.names()), ("p1 0 1 2 3 4 5 6 7".to_string(), reported));
     node.flush();
     // The edit of a compaction: its inputs are gone, and its output must not go too.
     node.compact();

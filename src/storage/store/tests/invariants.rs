@@ -10,7 +10,7 @@ use trefoil_model::{NodeId, PurgeBy, Stamp, TableId, Timestamp, Vnode};
 use super::{KEYSPACE, Node, OTHER};
 use crate::compaction::{Action, Unpaced};
 use crate::received::ReceivedSet;
-use crate::received::told::Floors;
+use crate::received::reported_state::IncarnationWatermarks;
 use crate::store::compaction::horizon::Horizon;
 use crate::store::files::{Age, Edit};
 use crate::store::manifest;
@@ -147,7 +147,7 @@ fn a_purge_cannot_pass_the_watermark_or_the_gate() {
 fn a_saved_received_set_cannot_shrink() {
     let mut node = with_one_file();
     let (slice, _) = node.store.received().pop_first().unwrap();
-    let mut unsaved = Floors::default();
+    let mut unsaved = IncarnationWatermarks::default();
     unsaved.raise(NodeId(5), 2);
     node.store.memory.mutation_ids.lock().forget(slice, &unsaved);
     write(&mut node, 2);

@@ -108,7 +108,7 @@ fn check(node: &Node, naive: &Naive, shape: &Shape) -> Vec<Vec<Fragment<Row>>> {
 }
 
 /// Reads of one row answer the bytes of the general path, which a second slice, though empty, makes a read take.
-fn check_lone_rows(node: &Node, naive: &Naive, number: u8, now_s: i64) {
+fn check_single_rows(node: &Node, naive: &Naive, number: u8, now_s: i64) {
     let read = |slices: Vec<Slice>, limit_bytes: u32| {
         let target = Target::Partition(partition_key(number));
         let command = ReadCommand { target, slices, now_s, limit_rows: 1, limit_bytes, ..scan() };
@@ -161,7 +161,7 @@ proptest! {
             }
         }
         for number in 0..PARTITIONS {
-            check_lone_rows(&node, &naive, number, 100);
+            check_single_rows(&node, &naive, number, 100);
         }
         node = node.checked();
         let everything = decode(node.store.read(&scan(), Access::Disk).unwrap().entries);
@@ -217,7 +217,7 @@ proptest! {
                 prop_assert_eq!(check(&in_files, &naive, &shape), check(&in_memory, &naive, &shape));
             }
         }
-        check_lone_rows(&in_files, &naive, 0, 100);
+        check_single_rows(&in_files, &naive, 0, 100);
     }
 }
 

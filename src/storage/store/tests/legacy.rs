@@ -17,7 +17,7 @@ impl Node {
         self.flush();
         let flushed = table.view().files.iter().find(|file| !older.contains(&file.meta.id)).cloned().unwrap();
 
-        let mut stream = flushed.sstable.read_through().unwrap();
+        let mut stream = flushed.sstable.scan_sequentially().unwrap();
         let fragments: Vec<_> = std::iter::from_fn(|| stream.next().unwrap()).collect();
         let options = BuilderOptions {
             directory: self.store.files.directory().to_owned(),

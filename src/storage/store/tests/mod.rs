@@ -10,7 +10,7 @@ use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
-    ColumnId, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationName, NodeId,
+    ColumnId, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationId, NodeId,
     PageEnd, PartitionHeader, ReadCommand, Row, Slice, Stamp, TableId, Target, TokenRange, Type, VnodeBits,
 };
 use uuid::Uuid;
@@ -132,7 +132,7 @@ impl Node {
 
     fn record(&mut self, mutation: &Mutation) -> CheckedRecord {
         self.sequence += 1;
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
         CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, Stamp(self.sequence as i64), mutation)
     }
 

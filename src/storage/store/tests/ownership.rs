@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{KEYSPACE, Node, identity, read_partition};
 use crate::compaction::Unpaced;
 use crate::received::Slice;
-use crate::received::told::Told;
+use crate::received::reported_state::ReportedState;
 use crate::store::{Access, Cleared, SnapshotScope};
 use crate::vfs::memory::MemoryVfs;
 
@@ -59,7 +59,7 @@ fn take_back(node: &Node) -> Result<()> {
     assert!(node.store.is_acquiring(slice(MOVED)));
     let cleared = node.store.clear_withdrawn(KEYSPACE, &[slice(MOVED).1].into(), &BTreeSet::new(), 1, &Unpaced)?;
     assert_eq!(cleared, Cleared::Whole);
-    node.store.ownership().rebuilt(slice(MOVED), &Told::default(), Stamp(7))
+    node.store.ownership().rebuilt(slice(MOVED), &ReportedState::default(), Stamp(7))
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn work_that_began_before_a_release_does_not_undo_it() {
     node.store.ownership().withdraw(&stale).unwrap();
     assert!(node.store.withdrawn().is_empty());
     assert!(matches!(
-        node.store.ownership().rebuilt(slice(MOVED), &Told::default(), Stamp(7)),
+        node.store.ownership().rebuilt(slice(MOVED), &ReportedState::default(), Stamp(7)),
         Err(Error::Invalid { .. })
     ));
     node.store.ownership().acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new()).unwrap();

@@ -33,7 +33,7 @@ fn table(node: &Node) -> Arc<Table> {
 fn write(node: &Node, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
     let source = table(node).view().files[0].clone();
     let mut builder = new.create(&node.store.manifest, &table(node).spec(), source.meta.stamps, (1, 1), Age::Young)?;
-    let mut fragments = source.sstable.read_through()?;
+    let mut fragments = source.sstable.scan_sequentially()?;
     while let Some(fragment) = fragments.next()? {
         builder.add(&fragment)?;
     }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
-use trefoil_model::{KeyspaceId, Mutation, MutationName, NodeId, Stamp, Timestamp, Vnode};
+use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId, Stamp, Timestamp, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, identity, options, spec};
 use crate::commitlog::Since;
-use crate::received::told::{Floors, Reconciled};
+use crate::received::reported_state::{IncarnationWatermarks, Reconciled};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::store::{Store, StoreOptions};
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
@@ -41,7 +41,7 @@ fn slice_of(node: &Node) -> Slice {
 fn names(sequences: impl IntoIterator<Item = u64>) -> ReceivedSet {
     let mut set = ReceivedSet::default();
     for sequence in sequences {
-        set.add(MutationName { origin: NodeId(5), incarnation: 1, sequence });
+        set.add(MutationId { origin: NodeId(5), incarnation: 1, sequence });
     }
     set
 }
@@ -305,7 +305,8 @@ fn an_idle_node_closes_past_a_refused_group_once_that_is_void() {
 fn what_is_reconciled_is_saved_and_only_rises() {
     let node = keeping(0);
     let slice = (KEYSPACE, Vnode(2));
-    let reconciled = |through: i64| Reconciled { through: Stamp(through), floors: Floors::default() };
+    let reconciled =
+        |through: i64| Reconciled { through: Stamp(through), watermarks: IncarnationWatermarks::default() };
     node.store.replication_state().save_reconciled(&[(slice, reconciled(70))]).unwrap();
     node.store.replication_state().save_reconciled(&[(slice, reconciled(60))]).unwrap();
     let node = node.restart();
@@ -318,10 +319,10 @@ fn runs_that_are_settled_are_forgotten() {
     let mut node = keeping(0);
     node.write(&rows(1, [(0, value("v", 1))]));
     let slice = slice_of(&node);
-    let mut floors = Floors::default();
-    floors.raise(NodeId(5), 2);
-    node.store.replication_state().save_reconciled(&[(slice, Reconciled { through: Stamp(9), floors })]).unwrap();
-    assert!(!node.store.has_name(slice, MutationName { origin: NodeId(5), incarnation: 1, sequence: 1 }));
+    let mut watermarks = IncarnationWatermarks::default();
+    watermarks.raise(NodeId(5), 2);
+    node.store.replication_state().save_reconciled(&[(slice, Reconciled { through: Stamp(9), watermarks })]).unwrap();
+    assert!(!node.store.has_name(slice, MutationId { origin: NodeId(5), incarnation: 1, sequence: 1 }));
 }
 
 /// Every keyspace that was made and dropped left its sets behind, in memory and in the manifest.
@@ -330,7 +331,7 @@ fn nothing_is_known_of_a_keyspace_once_the_data_of_its_last_table_is_gone() {
     let mut node = keeping(0);
     node.write(&rows(1, [(0, value("v", 1))]));
     let slice = slice_of(&node);
-    let reconciled = Reconciled { through: Stamp(9), floors: Floors::default() };
+    let reconciled = Reconciled { through: Stamp(9), watermarks: IncarnationWatermarks::default() };
     node.store.replication_state().save_reconciled(&[(slice, reconciled)]).unwrap();
     node.store.ownership().withdraw(&BTreeMap::from([((KEYSPACE, Vnode(slice.1.0 + 1)), 4)])).unwrap();
     node.tables.clear();
@@ -358,10 +359,11 @@ fn a_fill_includes_a_file_in_which_compaction_has_mixed_missed_rows_with_older_o
         node.write(&rows(1, [(row, value("v", timestamp))]));
         node.flush();
     }
-    let floors = |watermark| node.store.stream_sender().missed_floors(slice_of(&node), watermark, Stamp(0)).unwrap();
-    assert_eq!(floors(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(20))]));
+    let watermarks =
+        |watermark| node.store.stream_sender().missed_floors(slice_of(&node), watermark, Stamp(0)).unwrap();
+    assert_eq!(watermarks(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(20))]));
 
     node.compact();
-    assert_eq!(floors(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(10))]));
-    assert_eq!(floors(Stamp(2)), BTreeMap::new());
+    assert_eq!(watermarks(Stamp(1)), BTreeMap::from([(TABLE, Timestamp(10))]));
+    assert_eq!(watermarks(Stamp(2)), BTreeMap::new());
 }

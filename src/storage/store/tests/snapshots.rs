@@ -30,7 +30,7 @@ fn kept(vfs: &Arc<dyn Vfs>, snapshot: &Snapshot, table: TableId) -> String {
         let path = directory(snapshot.id).join(file_name(file.id));
         let sstable = Arc::new(Sstable::open(&**vfs, &path, Arc::new(BlockCache::new(0))).unwrap());
         sstable.verify(&file.hash).unwrap();
-        sstable.read_through().unwrap()
+        sstable.scan_sequentially().unwrap()
     };
     let sources = snapshot.files.iter().filter(|file| file.table == table).map(open).collect();
     let mut merged = Merge::new(sources, Direction::Forward);
@@ -66,9 +66,9 @@ fn a_snapshot_holds_what_was_acknowledged_before_it_and_outlives_everything() {
     assert_eq!(kept(&node.vfs, &made, TABLE), "p1 1 2");
     assert_eq!(kept(&node.vfs, &made, OTHER), "p1 5");
     assert_eq!((made.cause, made.made_at_us, made.owner), (Cause::Operator, 7, identity()));
-    let mut told = crate::received::ReceivedSet::default();
-    made.received.values().for_each(|set| told.union(set));
-    assert_eq!(told, names);
+    let mut reported = crate::received::ReceivedSet::default();
+    made.received.values().for_each(|set| reported.union(set));
+    assert_eq!(reported, names);
     assert_eq!(node.store.status().snapshot_only_bytes, 0);
 
     // What is not to be told apart from what is in it: compaction, a table that goes, a restart.

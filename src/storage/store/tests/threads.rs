@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use crate::naive::{rows, value};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
-use trefoil_model::{MutationName, NodeId, Stamp};
+use trefoil_model::{MutationId, NodeId, Stamp};
 
 use super::{KEYSPACE, Node, identity};
 use crate::commitlog::Position;
@@ -29,8 +29,8 @@ fn beside(store: &Store, others: &[&(dyn Fn(&Store) + Sync)], writer: impl FnOnc
     });
 }
 
-fn name(origin: u32, sequence: u64) -> MutationName {
-    MutationName { origin: NodeId(origin), incarnation: 1, sequence }
+fn name(origin: u32, sequence: u64) -> MutationId {
+    MutationId { origin: NodeId(origin), incarnation: 1, sequence }
 }
 
 /// The names of an origin from the first to `last`.
@@ -57,8 +57,8 @@ fn sets_hold_all_that_is_closed_while_several_threads_sync() {
     let flush = |store: &Store| store.flush(None).unwrap();
     let report = |store: &Store| {
         let closed = store.close_through(Stamp(begun.load(Ordering::SeqCst)));
-        let told = store.received_of(slice);
-        assert!(!lacks(&names(5, closed.0 as u64), &told), "{closed:?}: {told:?}");
+        let reported = store.received_of(slice);
+        assert!(!lacks(&names(5, closed.0 as u64), &reported), "{closed:?}: {reported:?}");
     };
     beside(&node.store, &[&sync, &sync, &flush, &report], |store| {
         let mut ends = Vec::new();

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::naive::{TABLE, partition_key, rows, value};
-use trefoil_model::{Class, Direction, Error, MutationName, NodeId, Stamp, Vnode};
+use trefoil_model::{Class, Direction, Error, MutationId, NodeId, Stamp, Vnode};
 use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, read_partition};
 use crate::compaction::{Pace, Proceed, Unpaced};
-use crate::received::told::{Floors, Told};
+use crate::received::reported_state::{IncarnationWatermarks, ReportedState};
 use crate::received::{ReceivedSet, Slice};
 use crate::snapshot::Cause;
 use crate::store::{Access, Cleared, SnapshotScope};
@@ -68,12 +68,12 @@ fn is_withdrawn(node: &Node) {
     assert!(matches!(backup, Err(Error::Withdrawn { .. })), "it could not hold this node's part");
 }
 
-fn told(sequences: impl IntoIterator<Item = u64>) -> Told {
+fn reported(sequences: impl IntoIterator<Item = u64>) -> ReportedState {
     let mut set = ReceivedSet::default();
     for sequence in sequences {
-        set.add(MutationName { origin: NodeId(9), incarnation: 1, sequence });
+        set.add(MutationId { origin: NodeId(9), incarnation: 1, sequence });
     }
-    Told::new(set, Floors::default())
+    ReportedState::new(set, IncarnationWatermarks::default())
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn what_was_withdrawn_is_neither_read_nor_told_though_the_log_is_replayed() {
     withdraw(&node);
     is_withdrawn(&node);
     // A comparison with another replica that was begun before adds nothing.
-    let adopted = node.store.adopt(slice(apart().0), told([1]).set());
+    let adopted = node.store.adopt(slice(apart().0), reported([1]).set());
     assert!(matches!(adopted, Err(Error::Invalid { .. })));
     // What comes meanwhile, on its way into the log before anybody knew, is not told either.
     node.write(&rows(apart().0, [(3, value("late", 3))]));
@@ -110,9 +110,9 @@ fn only_what_was_withdrawn_goes_and_is_kept_aside_once() {
     }
     let node = node.checked();
     // Nothing was logged since the start, and the log still holds what was told once.
-    node.store.ownership().rebuilt(slice(lost), &told([1]), Stamp(7)).unwrap();
+    node.store.ownership().rebuilt(slice(lost), &reported([1]), Stamp(7)).unwrap();
     let node = node.checked();
-    assert_eq!(node.store.received_of(slice(lost)), *told([1]).set());
+    assert_eq!(node.store.received_of(slice(lost)), *reported([1]).set());
     assert_eq!(node.read(read_partition(lost, Vec::new(), Direction::Forward)), []);
     assert_eq!(node.read(read_partition(kept, Vec::new(), Direction::Forward)).len(), 3);
 }
@@ -123,10 +123,10 @@ fn what_was_rebuilt_has_the_names_of_its_sources_and_none_of_its_own_from_before
     let node = node();
     withdraw(&node);
     clear(&node, &[], &Unpaced).unwrap();
-    node.store.ownership().rebuilt(slice(lost), &told([1, 2]), Stamp(7)).unwrap();
+    node.store.ownership().rebuilt(slice(lost), &reported([1, 2]), Stamp(7)).unwrap();
     let check = |node: &Node, names: &[(u32, u64)]| {
         let set = node.store.received_of(slice(lost));
-        let has = |origin, sequence| set.contains(MutationName { origin: NodeId(origin), incarnation: 1, sequence });
+        let has = |origin, sequence| set.contains(MutationId { origin: NodeId(origin), incarnation: 1, sequence });
         assert!(names.iter().all(|(origin, sequence)| has(*origin, *sequence)), "{set:?}");
         assert_eq!(set.count(), names.len() as u64, "{set:?}");
         assert!(node.store.withdrawn().is_empty());
@@ -150,7 +150,7 @@ fn an_edit_that_was_prepared_before_a_withdrawal_brings_no_names_back() {
     use crate::store::manifest::change::{Change, State};
     let (keyspace, vnode) = slice(apart().0);
     let mut state = State::default();
-    let received = |names| Change::Received(keyspace, vnode, told(names).set().clone());
+    let received = |names| Change::Received(keyspace, vnode, reported(names).set().clone());
     state.apply(vec![received(1..3), Change::Withdrawn(keyspace, vnode, 4)]).unwrap();
     state.apply(vec![received(1..3)]).unwrap();
     assert!(state.received.is_empty());
@@ -158,7 +158,7 @@ fn an_edit_that_was_prepared_before_a_withdrawal_brings_no_names_back() {
     again.apply(state.as_edit()).unwrap();
     assert_eq!(again, state);
     state.apply(vec![Change::Rebuilt(keyspace, vnode, Default::default()), received(5..6)]).unwrap();
-    assert_eq!(state.received[&(keyspace, vnode)], *told([5]).set());
+    assert_eq!(state.received[&(keyspace, vnode)], *reported([5]).set());
 }
 
 /// A file that was quarantined while others were asked went with the rest, though only one of its vnodes was withdrawn: the other was
@@ -217,17 +217,17 @@ fn a_withdrawal_survives_the_loss_of_power_at_every_call() {
         let run = || -> trefoil_model::Result<()> {
             node.store.ownership().withdraw(&BTreeMap::from([(slice(lost), 4)]))?;
             clear(&node, &[], &Unpaced)?;
-            node.store.ownership().rebuilt(slice(lost), &told([1]), Stamp(7))
+            node.store.ownership().rebuilt(slice(lost), &reported([1]), Stamp(7))
         };
         let done = run();
         drop(node.store);
         vfs.crash(at);
         let node = Node { sequence: 9, ..Node::opened(vfs, node.tables, identity()) };
         let set = node.store.received_of(slice(lost));
-        let own = set.contains(MutationName { origin: NodeId(5), incarnation: 1, sequence: 1 });
+        let own = set.contains(MutationId { origin: NodeId(5), incarnation: 1, sequence: 1 });
         match (node.store.withdrawn().is_empty(), own) {
             (true, true) => assert_eq!(node.read(read_partition(lost, Vec::new(), Direction::Forward)).len(), 3),
-            (true, false) => assert_eq!(set, *told([1]).set()),
+            (true, false) => assert_eq!(set, *reported([1]).set()),
             (false, own) => assert!(!own && set.is_empty(), "{set:?}"),
         }
         if done.is_ok() {
@@ -265,7 +265,7 @@ fn snapshots_of_a_rebuild_outlast_it_and_displace_no_others() {
         node.store.snapshotter().expire_snapshots(now_us).map(|()| node.store.snapshots().whole.len()).unwrap()
     };
     assert_eq!((left_at(6_000_000), left_at(i64::MAX)), (3, 2));
-    node.store.ownership().rebuilt(slice(apart().0), &told([1]), Stamp(0)).unwrap();
+    node.store.ownership().rebuilt(slice(apart().0), &reported([1]), Stamp(0)).unwrap();
     assert_eq!(left_at(i64::MAX), 0);
 }
 

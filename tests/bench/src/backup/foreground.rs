@@ -115,7 +115,7 @@ pub(super) fn write_for(side: &mut Side, plan: &LoopPlan, load: &mut Load) -> Re
         let (client, rows) = (client.clone(), rows.clone());
         async move { put(&client, &rows).await }
     };
-    side.runtime.block_on(load.round(plan, &side.numbers, write)).map_err(|error| side.told(error))?;
+    side.runtime.block_on(load.round(plan, &side.numbers, write)).map_err(|error| side.reported(error))?;
     side.cluster.check()
 }
 
@@ -145,7 +145,7 @@ pub(super) fn round(side: &mut Side, plan: &LoopPlan, load: &mut Load, backup: B
             None => Ok(()),
         }
     });
-    outcome.map_err(|error| side.told(error))?;
+    outcome.map_err(|error| side.reported(error))?;
     side.cluster.check()?;
     side.cluster.await_rest(&[])
 }

@@ -143,7 +143,7 @@ impl Side {
         Ok(Side { cluster, runtime, client, numbers: Arc::default(), rows: Arc::default() })
     }
 
-    fn told(&self, error: crate::Error) -> crate::Error {
+    fn reported(&self, error: crate::Error) -> crate::Error {
         format!("{error}\n{}", self.cluster.logs()).into()
     }
 

@@ -169,7 +169,7 @@ fn restore(asked: &RestoreRequest, to: &Side, name: &str) -> Result<(Transfer, D
             let RestorePlan { fetched_bytes: bytes, .. } = began.plan.unwrap_or_default();
             Ok((Transfer { bytes, ours, plain_bytes: 0, plain: Duration::ZERO, cpu }, first))
         })
-        .map_err(|error| to.told(error))
+        .map_err(|error| to.reported(error))
 }
 
 /// Waits until a restore is over.

@@ -34,8 +34,8 @@ impl Cluster {
         while at_rest < 2 {
             let mut unrest: Vec<&str> = Vec::new();
             for address in self.http_addresses() {
-                let told = metrics(address)?;
-                unrest.extend(UNREST.into_iter().filter(|name| !ignored.contains(name) && sum(&told, name) > 0.0));
+                let reported = metrics(address)?;
+                unrest.extend(UNREST.into_iter().filter(|name| !ignored.contains(name) && sum(&reported, name) > 0.0));
             }
             at_rest = if unrest.is_empty() { at_rest + 1 } else { 0 };
             if Instant::now() > give_up {
@@ -56,20 +56,20 @@ fn metrics(address: SocketAddr) -> Result<String> {
 }
 
 /// The sum of all lines of a metric, whatever their labels.
-fn sum(told: &str, name: &str) -> f64 {
+fn sum(reported: &str, name: &str) -> f64 {
     let of_line = |line: &str| {
         let rest = line.strip_prefix(name)?;
         let is_it = rest.starts_with(' ') || rest.starts_with('{');
         is_it.then(|| rest.rsplit(' ').next()?.parse::<f64>().ok())?
     };
-    told.lines().filter_map(of_line).sum()
+    reported.lines().filter_map(of_line).sum()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn lines_of_one_metric_are_added_and_no_others() {
-        let told = "# TYPE a gauge\na{x=\"1 2\"} 3\na{x=\"2\"} 4\na_b 100\na 0.5\n";
-        assert_eq!(super::sum(told, "a").to_bits(), 7.5_f64.to_bits());
+        let reported = "# TYPE a gauge\na{x=\"1 2\"} 3\na{x=\"2\"} 4\na_b 100\na 0.5\n";
+        assert_eq!(super::sum(reported, "a").to_bits(), 7.5_f64.to_bits());
     }
 }

@@ -10,10 +10,10 @@ use trefoil_cluster::requests::{
 };
 use trefoil_cql::{Error, Result};
 use trefoil_meta::cql::{Script, Settings};
-use trefoil_meta::metadata::{Birth, ClusterState, Level, Member, apply, birth_at, encode_table};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Level, Member, apply, encode_table, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{Identity, Stamp, Table, TableId, VnodeBits};
-use trefoil_storage::received::namer::{HybridClock, Namer};
+use trefoil_storage::received::id_allocator::{HybridClock, MutationIdAllocator};
 use trefoil_storage::snapshot::TableLabel;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
@@ -79,7 +79,8 @@ impl Node {
             client_address: format!("127.0.0.{number}:2"),
         };
         let (cluster, vnode_bits) = (Uuid::from_u128(1), VnodeBits::new(vnode_bits).unwrap());
-        let birth = Birth { cluster, name: "bench".into(), vnode_bits, members: (1..=nodes).map(member).collect() };
+        let bootstrap =
+            BootstrapRecord { cluster, name: "bench".into(), vnode_bits, members: (1..=nodes).map(member).collect() };
         let options = StoreOptions {
             directory: "/store".into(),
             segment_bytes: 32 << 20,
@@ -93,7 +94,7 @@ impl Node {
         let mut clock = HybridClock::new(Stamp(0), Stamp(0));
         clock.raised(Stamp(i64::MAX / 2));
         let mut node = Node {
-            state: Arc::new(birth_at(&birth, level).unwrap()),
+            state: Arc::new(initial_state(&bootstrap, level).unwrap()),
             now_us: START_US,
             replica_page_bytes: 1 << 20,
             reads: Vec::new(),
@@ -103,7 +104,7 @@ impl Node {
             encoded_pages: 0,
             pretended: None,
             store: Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap(),
-            stamper: Stamper::new(clock, Namer::new(NODE, Stamp(START_US)).unwrap()),
+            stamper: Stamper::new(clock, MutationIdAllocator::new(NODE, Stamp(START_US)).unwrap()),
             in_flight: InFlight::default(),
             counters: CounterLocks::default(),
             partitions: SerialPartitions::default(),

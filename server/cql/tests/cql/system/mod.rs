@@ -19,7 +19,7 @@ use trefoil_cluster::ddl::{RegionMap, plan};
 use trefoil_cql::Result;
 use trefoil_cql::system::{self, Facts, Member, SchemaChange, Viewer};
 use trefoil_meta::metadata::{
-    self, Applied, Birth, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, birth_at,
+    self, Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Object, Verdict, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{NodeId, TableId, Value, VnodeBits};
@@ -66,8 +66,8 @@ impl World {
     fn new(zones: &[&str]) -> World {
         let members = zones.iter().enumerate().map(|(at, path)| member(path, at + 1)).collect();
         let (cluster, vnode_bits) = (Uuid::from_u128(7 << 64), VnodeBits::new(4).unwrap());
-        let birth = Birth { cluster, name: "test".into(), vnode_bits, members };
-        World { state: birth_at(&birth, Level::NEWEST).unwrap(), sight: Sight(None) }
+        let bootstrap = BootstrapRecord { cluster, name: "test".into(), vnode_bits, members };
+        World { state: initial_state(&bootstrap, Level::NEWEST).unwrap(), sight: Sight(None) }
     }
 
     /// Three zones in the region `eu`, the keyspace `ks`, and the statements of `ddl`.

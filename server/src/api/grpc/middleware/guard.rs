@@ -54,7 +54,7 @@ async fn admit(auth: Arc<Auth>, mut request: Request, next: Next) -> Result<Resp
     }
 
     let remote = request.extensions().get::<Remote>().cloned().unwrap_or_default();
-    remote.meter.client.greet(API_VERSION, || user_agent(request.headers()));
+    remote.meter.client.record_handshake(API_VERSION, || user_agent(request.headers()));
     remote.meter.client.count_requests(1);
 
     let login = request.headers_mut().remove(AUTHORIZATION).map(|header| Login::basic(header.as_bytes()));

@@ -68,7 +68,7 @@ impl From<trefoil_s3::Error> for JoinError {
     }
 }
 
-struct Keeper {
+struct BucketScheduler {
     context: Arc<BackupContext>,
     own: Location,
     /// Whether this run has published its own settings in the list.
@@ -80,7 +80,7 @@ struct Keeper {
 pub(super) async fn run(context: Arc<BackupContext>) {
     let archive = context.archive.clone();
     let Some(own) = archive.location().cloned() else { return };
-    let mut keeper = Keeper { context, own, has_published: false, is_undecided: false };
+    let mut keeper = BucketScheduler { context, own, has_published: false, is_undecided: false };
     let mut failures = 0;
     loop {
         match keeper.round().await {
@@ -111,7 +111,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
     }
 }
 
-impl Keeper {
+impl BucketScheduler {
     async fn round(&mut self) -> Result<(), JoinError> {
         let archive = &self.context.archive;
         let known = self.known_list().await?;
@@ -199,7 +199,7 @@ impl Keeper {
     /// Whether this node's bucket has the log of any of `nodes`.
     async fn has_log_of(&self, nodes: &[NodeId]) -> Result<bool, JoinError> {
         for node in nodes {
-            if self.context.archive.last_piece(*node).await?.is_some() {
+            if self.context.archive.last_chunk(*node).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -351,7 +351,7 @@ impl Keeper {
         let may_continue = archive.repository.stored_list().read().await.is_ok_and(|list| list.is_none_or(is_home));
         if may_continue
             && archive.buckets.other_bucket_of(node).is_none()
-            && archive.last_piece(node).await.is_ok_and(|last| last.is_some())
+            && archive.last_chunk(node).await.is_ok_and(|last| last.is_some())
         {
             archive.buckets.set_placed();
         }

@@ -124,7 +124,7 @@ impl BackupContext {
         }
 
         // Positive exactly if this node is its archive's writer, which admits its peers.
-        let log_told_us = self.archive.end().map_or(0, |end| end.told.0.max(1));
+        let log_told_us = self.archive.end().map_or(0, |end| end.reported.0.max(1));
         v1::BackupPart {
             node: self.own().0,
             stage: stage.into(),
@@ -145,8 +145,8 @@ impl BackupContext {
     pub async fn tell_parts(&self, backup: Uuid) -> Vec<v1::BackupPart> {
         let call = about(backup, Call::Tell(v1::TellPart {}));
         let alive = self.shared.live_data_nodes();
-        let told = join_all(alive.iter().map(|node| self.ask(*node, &call))).await;
-        told.into_iter().flatten().collect()
+        let reported = join_all(alive.iter().map(|node| self.ask(*node, &call))).await;
+        reported.into_iter().flatten().collect()
     }
 
     /// Notifies the live nodes that a backup has ended, with its outcome if the bucket does not record that. The other

@@ -48,7 +48,7 @@ impl BackupContext {
             return true;
         }
 
-        let present = alive.iter().map(|node| (*node, Chain { pieces: 0 })).collect();
+        let present = alive.iter().map(|node| (*node, Chain { chunks: 0 })).collect();
         down.is_subset(&self.long_down()) && check(state, Scope::All.keyspaces(state), &present).is_ok()
     }
 

@@ -23,7 +23,7 @@ use trefoil_storage::vfs::Vfs;
 
 use crate::archive::{StepError, off_runtime};
 use crate::coordinate::{Lane, Shared};
-use crate::features::clock::timekeeping::CeilingFile;
+use crate::features::clock::timekeeping::ClockBoundFile;
 
 /// The file, in the data directory.
 const NAME: &str = "closed";
@@ -33,7 +33,7 @@ pub(crate) struct EarlyClose {
     shared: Arc<Shared>,
     /// Each lane with the runtime that it runs on.
     lanes: Vec<(Arc<Lane>, Handle)>,
-    file: Arc<Mutex<CeilingFile>>,
+    file: Arc<Mutex<ClockBoundFile>>,
 }
 
 impl EarlyClose {
@@ -44,7 +44,7 @@ impl EarlyClose {
         shared: Arc<Shared>,
         lanes: Vec<(Arc<Lane>, Handle)>,
     ) -> trefoil_model::Result<EarlyClose> {
-        let file = CeilingFile::named(vfs, data_directory, NAME);
+        let file = ClockBoundFile::named(vfs, data_directory, NAME);
         shared.replication.close_early(file.read()?);
         Ok(EarlyClose { shared, lanes, file: Arc::new(Mutex::new(file)) })
     }

@@ -47,7 +47,7 @@ async fn detect(context: &BackupContext, index: &Index) -> Result<(), StepError>
         return Ok(());
     };
 
-    let is_emptied = archive.bucket.head(&layout::piece(context.own(), archive.first_chunk())).await?.is_none();
+    let is_emptied = archive.bucket.head(&layout::chunk(context.own(), archive.first_chunk())).await?.is_none();
     let was_emptied = archive.is_emptied.swap(is_emptied, Ordering::Relaxed);
     if !is_emptied || was_emptied {
         return Ok(());

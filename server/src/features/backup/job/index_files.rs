@@ -55,14 +55,14 @@ pub(super) async fn upload(
         progress.bytes += metas.iter().map(|meta| meta.bytes).sum::<u64>();
     });
 
-    let condemned = &archive.condemned(&metas).await?;
+    let marked_keys = &archive.marked_keys(&metas).await?;
     let known = &match is_checkpoint_id(backup) {
         true => archive.repository.newest_files(archive.identity.node).await,
         false => BTreeSet::new(),
     };
 
     let uploads = stream::iter(files).map(|Described { sstable, meta, file }| async move {
-        let suffix = condemned.suffix(&meta.hash);
+        let suffix = marked_keys.suffix(&meta.hash);
         let ensured = match known.contains(&(meta.hash, suffix)) {
             true => Ok(()),
             false => archive.ensure(store, &meta, suffix, Presence::Possible).await,

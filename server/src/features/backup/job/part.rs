@@ -24,7 +24,7 @@ use uuid::Uuid;
 use self::snapshot::{PartSnapshot, remove_snapshot, take_share, take_snapshot};
 use super::backoff::back_off;
 use super::{index_files, sharing};
-use crate::archive::files::{CONCURRENT_UPLOADS_MAX, CondemnedKeys, Presence};
+use crate::archive::files::{CONCURRENT_UPLOADS_MAX, KeysMarkedForDeletion, Presence};
 use crate::archive::{Archive, PartProgress, Peers, Stage, StepError, off_runtime};
 use crate::clock;
 use crate::coordinate::Shared;
@@ -121,14 +121,14 @@ async fn make_once(
         (progress.files, progress.bytes) = (snapshot.files.len() as u64, snapshot.bytes());
         (progress.files_done, progress.bytes_done) = (0, 0);
     });
-    let condemned = archive.condemned(&snapshot.files).await?;
-    upload(archive, shared, backup, &snapshot, &condemned).await?;
+    let marked_keys = archive.marked_keys(&snapshot.files).await?;
+    upload(archive, shared, backup, &snapshot, &marked_keys).await?;
     let index_files = index_files::upload(archive, shared.replica.store(), backup, &indexes).await?;
 
     // Write the part. Its time is an HLC timestamp like those of mutations, so it is no earlier than the one at which
     // the state took effect.
     let now = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
-    let mut part = archive.part_of(backup, &snapshot, &condemned, &state, now).await?;
+    let mut part = archive.part_of(backup, &snapshot, &marked_keys, &state, now).await?;
     part.sections = sections;
     if let Some(share) = share {
         share.complete(&mut part);
@@ -165,7 +165,7 @@ async fn upload(
     shared: &Arc<Shared>,
     backup: Uuid,
     snapshot: &Snapshot,
-    condemned: &CondemnedKeys,
+    marked_keys: &KeysMarkedForDeletion,
 ) -> Result<(), StepError> {
     let store = shared.replica.store();
     let known = match is_checkpoint_id(backup) {
@@ -176,7 +176,7 @@ async fn upload(
     let uploads = stream::iter(snapshot.files.iter().cloned().map(Ok));
     uploads
         .try_for_each_concurrent(CONCURRENT_UPLOADS_MAX, async |meta| {
-            let suffix = condemned.suffix(&meta.hash);
+            let suffix = marked_keys.suffix(&meta.hash);
             if !known.contains(&(meta.hash, suffix)) {
                 archive.ensure(store, &meta, suffix, Presence::Possible).await?;
             }

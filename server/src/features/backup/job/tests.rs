@@ -10,13 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use trefoil_backup::objects::objects::list_id::{ListId, Partition};
-use trefoil_backup::objects::{Condemned, Index, IndexEntry, Piece, Scope, layout};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, apply, birth_at};
+use trefoil_backup::objects::{DeletionList, Index, IndexEntry, LogChunk, Scope, layout};
+use trefoil_meta::metadata::{
+    BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, apply, initial_state,
+};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, DropTable,
-    Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type,
+    Identity, Mutation, MutationId, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions, Timestamp, Type,
     VnodeBits,
 };
 use trefoil_s3::{Call, Fault, Faulty, Memory};
@@ -97,7 +99,7 @@ impl Alone {
         let row = Row { cells: vec![(ColumnId(2), cell)], ..Row::default() };
         mutation.rows = vec![(ClusteringKey::encode(&[], &[]).unwrap(), row)];
         let keyspace = cluster().schema().table(TABLE).unwrap().keyspace;
-        let name = MutationName { origin: NODE, incarnation: 1, sequence: self.written };
+        let name = MutationId { origin: NODE, incarnation: 1, sequence: self.written };
         let record = CheckedRecord::encode(RecordKind::Named(name), keyspace, stamp, &mutation);
         let mut ends = Vec::new();
         self.store.append(std::slice::from_ref(&record), &mut ends).unwrap();
@@ -126,15 +128,15 @@ impl Alone {
     /// What the pieces hold, in order, and which of them do not begin where the one before ended.
     async fn chain(&self) -> (Vec<u64>, Vec<u64>) {
         let (mut sequences, mut gaps, mut end) = (Vec::new(), Vec::new(), None);
-        let last = self.archive.last_piece(NODE).await.unwrap().unwrap_or(0);
+        let last = self.archive.last_chunk(NODE).await.unwrap().unwrap_or(0);
         for number in 1..=last {
-            let key = layout::piece(NODE, number);
-            let piece = Piece::decode(&key, &self.archive.bucket.get(&key, None).await.unwrap().bytes).unwrap();
-            if end.is_some_and(|end| end != piece.head.from) {
+            let key = layout::chunk(NODE, number);
+            let chunk = LogChunk::decode(&key, &self.archive.bucket.get(&key, None).await.unwrap().bytes).unwrap();
+            if end.is_some_and(|end| end != chunk.head.from) {
                 gaps.push(number);
             }
-            end = Some(piece.head.to);
-            let each = piece.for_each(|logged| {
+            end = Some(chunk.head.to);
+            let each = chunk.for_each(|logged| {
                 if let RecordKind::Named(name) = Record::decode(logged.record.bytes().clone())?.kind {
                     sequences.push(name.sequence);
                 }
@@ -198,13 +200,14 @@ fn cluster() -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let member = Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() };
     let vnode_bits = VnodeBits::new(2).unwrap();
-    let born = Birth { cluster: Uuid::from_u128(0xc0), name: "demo".into(), vnode_bits, members: vec![member] };
+    let born =
+        BootstrapRecord { cluster: Uuid::from_u128(0xc0), name: "demo".into(), vnode_bits, members: vec![member] };
     let column = |name: &str, ty, kind| ColumnDefinition { name: name.into(), ty, kind };
     let columns = vec![column("id", Type::Int, ColumnKind::PartitionKey), column("v", Type::Text, ColumnKind::Regular)];
     let keyspace = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
     let (name, options) = ("t".into(), TableOptions::default());
     let table = CreateTable { keyspace: "ks".into(), name, columns, options, if_not_exists: false };
-    let mut state = birth_at(&born, Level::NEWEST).unwrap();
+    let mut state = initial_state(&born, Level::NEWEST).unwrap();
     for entry in [Entry::from(keyspace), Entry::CreateTable { id: TABLE, table }] {
         state = applied(&state, &entry);
     }
@@ -364,15 +367,15 @@ async fn a_part_reads_no_list_of_log_chunks_and_keeps_only_the_marks_of_its_file
     let lists = [
         (Uuid::from_u128(5), vec![layout::file(&own.hash, None), layout::file(&other, None)]),
         (id(Partition::Files(own.hash[0] >> 4), 6), vec![layout::file(&own.hash, Some(5))]),
-        (id(Partition::Log(NODE), 7), vec![layout::piece(NODE, 1)]),
+        (id(Partition::Log(NODE), 7), vec![layout::chunk(NODE, 1)]),
     ];
     for (prune, keys) in lists {
         let (cluster, keys) = (alone.archive.identity.cluster, keys.into_iter().collect());
-        let list = Condemned { cluster, prune, published_at: Stamp(1), keys };
+        let list = DeletionList { cluster, prune, published_at: Stamp(1), keys };
         alone.archive.bucket.create(&list.key(), list.encode()).await.unwrap();
     }
     alone.bucket.take_calls();
-    let marked = alone.archive.condemned(std::slice::from_ref(&own)).await.unwrap();
+    let marked = alone.archive.marked_keys(std::slice::from_ref(&own)).await.unwrap();
     assert_eq!((marked.suffix(&own.hash), marked.suffix(&other)), (Some(6), None));
     assert_eq!(alone.bucket.take_calls().len(), 2 + 2, "the listings of lists and of damage, and two lists");
 }
@@ -397,13 +400,13 @@ async fn b056_of_two_writers_of_one_log_only_the_later_goes_on() {
 
     alone.bucket.take_calls();
     assert!(old.bucket.create("intent/x", Bytes::new()).await.is_err());
-    assert!(old.bulk.store().delete(&layout::piece(NODE, 1)).await.is_err());
+    assert!(old.bulk.store().delete(&layout::chunk(NODE, 1)).await.is_err());
     assert!(alone.bucket.take_calls().is_empty());
 
     // A writer of an earlier release reads no claim.
-    let mut foreign = new.piece_head(NODE, 2).await.unwrap().unwrap();
+    let mut foreign = new.chunk_head(NODE, 2).await.unwrap().unwrap();
     foreign.number = 3;
-    let foreign = Piece::new(foreign, &[], old.identity.vnode_bits);
+    let foreign = LogChunk::new(foreign, &[], old.identity.vnode_bits);
     new.bucket.create(&foreign.head.key(), foreign.encode()).await.unwrap();
     alone.write();
     while ship(&new).await.unwrap() {}
@@ -424,8 +427,8 @@ async fn a_restore_that_was_under_way_when_a_part_was_made_is_told_behind_it() {
     let after = applied(&during, &Entry::Restored(restore));
     for writes in [0, 5] {
         (0..writes).for_each(|_| alone.write());
-        let ship = async |pieces| {
-            for _ in 0..pieces {
+        let ship = async |chunks| {
+            for _ in 0..chunks {
                 alone.archive.ship(&alone.store, alone.archive.end().unwrap()).await.unwrap();
             }
         };
@@ -437,13 +440,13 @@ async fn a_restore_that_was_under_way_when_a_part_was_made_is_told_behind_it() {
         ship(2).await;
         alone.archive.learned(&after, Stamp(3)).unwrap();
         ship(3).await;
-        let first = alone.archive.first_piece(alone.archive.end().unwrap(), end.to, made_at).await.unwrap();
+        let first = alone.archive.first_chunk(alone.archive.end().unwrap(), end.to, made_at).await.unwrap();
         assert_eq!(first, end.number + 1);
-        let mut told = Vec::new();
-        while let Some(head) = alone.archive.piece_head(NODE, first + told.len() as u64).await.unwrap() {
-            told.push(head.states.iter().map(|state| state.applied_at.0).collect::<Vec<_>>());
+        let mut reported = Vec::new();
+        while let Some(head) = alone.archive.chunk_head(NODE, first + reported.len() as u64).await.unwrap() {
+            reported.push(head.states.iter().map(|state| state.applied_at.0).collect::<Vec<_>>());
         }
-        assert_eq!(told, [vec![2], vec![2], vec![2, 3], vec![], vec![]]);
+        assert_eq!(reported, [vec![2], vec![2], vec![2, 3], vec![], vec![]]);
     }
 }
 
@@ -461,22 +464,22 @@ async fn many_states_are_told_by_many_pieces_and_none_is_closed_before_its_state
         alone.archive.learned(&state, Stamp(10 * at)).unwrap();
     }
     while alone.archive.ship(&alone.store, alone.archive.end().unwrap()).await.unwrap() {}
-    let (mut told, mut number) = (Vec::new(), 1);
-    while let Some(head) = alone.archive.piece_head(NODE, number).await.unwrap() {
+    let (mut reported, mut number) = (Vec::new(), 1);
+    while let Some(head) = alone.archive.chunk_head(NODE, number).await.unwrap() {
         let bytes: usize = head.states.iter().map(|state| state.state.len()).sum();
         assert!(head.states.len() <= 2 || bytes <= 4 << 20, "{bytes} bytes of states");
-        told.extend(head.states.iter().map(|state| state.applied_at.0));
-        let next = told.last().map_or(0, |last| last + 10);
+        reported.extend(head.states.iter().map(|state| state.applied_at.0));
+        let next = reported.last().map_or(0, |last| last + 10);
         assert!(
-            head.told.0 == if next > 100 { 1_000 } else { next },
+            head.reported.0 == if next > 100 { 1_000 } else { next },
             "piece {number} is closed through {:?}",
-            head.told
+            head.reported
         );
         number += 1;
     }
     assert!(number > 4, "{number}");
-    told.dedup();
-    assert_eq!(told, (1..=10).map(|at| 10 * at).collect::<Vec<_>>());
+    reported.dedup();
+    assert_eq!(reported, (1..=10).map(|at| 10 * at).collect::<Vec<_>>());
 }
 
 /// A state, and the next one.
@@ -488,7 +491,7 @@ fn changes() -> [ClusterState; 2] {
 }
 
 /// What is on disk of states that no piece has told.
-fn untold(vfs: &MemoryVfs) -> Vec<String> {
+fn unreported(vfs: &MemoryVfs) -> Vec<String> {
     vfs.list(Path::new("/node/untold")).unwrap()
 }
 
@@ -503,7 +506,7 @@ async fn a_state_that_no_piece_has_told_is_told_after_a_restart_as_of_its_time()
     archive.resume(&alone.store).await.unwrap();
     archive.learned(&before, Stamp(10)).unwrap();
     archive.ship(&alone.store, archive.end().unwrap()).await.unwrap();
-    assert!(untold(&vfs).is_empty(), "the bucket knows it");
+    assert!(unreported(&vfs).is_empty(), "the bucket knows it");
     archive.learned(&after, Stamp(20)).unwrap();
     drop(archive);
     vfs.crash(7);
@@ -511,15 +514,15 @@ async fn a_state_that_no_piece_has_told_is_told_after_a_restart_as_of_its_time()
     for run in [900, 1_000] {
         let archive = open_on(&vfs, &alone.bucket, identity).await;
         archive.learned(&after, Stamp(run)).unwrap();
-        assert_eq!(untold(&vfs).len(), 1);
+        assert_eq!(unreported(&vfs).len(), 1);
     }
     let archive = open_on(&vfs, &alone.bucket, identity).await;
     archive.resume(&alone.store).await.unwrap();
     archive.ship(&alone.store, archive.end().unwrap()).await.unwrap();
-    let head = archive.piece_head(NODE, 2).await.unwrap().unwrap();
-    let told: Vec<_> = head.states.into_iter().map(|known| (known.applied_at.0, known.state)).collect();
-    assert_eq!(told, [(20, Bytes::from(after.encode()))]);
-    assert!(untold(&vfs).is_empty());
+    let head = archive.chunk_head(NODE, 2).await.unwrap().unwrap();
+    let reported: Vec<_> = head.states.into_iter().map(|known| (known.applied_at.0, known.state)).collect();
+    assert_eq!(reported, [(20, Bytes::from(after.encode()))]);
+    assert!(unreported(&vfs).is_empty());
 }
 
 /// A state that cannot be written is not learned, so that nothing goes by it; one that does not read is left out, the
@@ -538,7 +541,7 @@ fn a_state_is_learned_once_it_is_on_disk_and_damage_costs_that_one_alone() {
     assert_eq!(times(&states), [10]);
     states.learn(&after, Stamp(30)).unwrap();
     assert_eq!(times(&open(&vfs)), [10, 30]);
-    let first = Path::new("/node/untold").join(&untold(&vfs)[0]);
+    let first = Path::new("/node/untold").join(&unreported(&vfs)[0]);
     let length = vfs.open(&first).unwrap().len().unwrap();
     for at in (0..length).step_by(7) {
         let vfs = vfs.image();
@@ -546,7 +549,7 @@ fn a_state_is_learned_once_it_is_on_disk_and_damage_costs_that_one_alone() {
         file.read_at(&mut byte, at).unwrap();
         file.write_at(&[byte[0] ^ 1], at).unwrap();
         assert_eq!(times(&open(&vfs)), [30], "byte {at}");
-        assert_eq!(untold(&vfs).len(), 1);
+        assert_eq!(unreported(&vfs).len(), 1);
     }
 }
 

@@ -38,15 +38,15 @@ fn changes(pulled: &mut Pulled) -> impl Iterator<Item = &mut Change> {
 mod tests {
     use trefoil_cluster::feed::pull::{Mark, Rest, VnodeChanges};
     use trefoil_meta::metadata::Epoch;
-    use trefoil_model::{MutationName, NodeId, Stamp, Vnode};
+    use trefoil_model::{MutationId, NodeId, Stamp, Vnode};
 
     use super::*;
     use crate::memory::Memory;
 
     fn one_change(bytes: usize) -> VnodeChanges {
-        let id = MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 };
+        let id = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };
         let changes = vec![Change { id, stamp: Stamp(1), mutation: vec![0_u8; bytes].into() }];
-        VnodeChanges { changes, told: Default::default(), rest: Rest::Nothing, reconciled: Stamp(0) }
+        VnodeChanges { changes, reported: Default::default(), rest: Rest::Nothing, reconciled: Stamp(0) }
     }
 
     #[test]

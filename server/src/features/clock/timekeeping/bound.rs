@@ -41,41 +41,41 @@ const DOUBT_US: u64 = 3_000_000;
 const JUDGING_MEMBERS_MIN: usize = 3;
 
 /// Keeps the persisted clock bound ahead of the clock.
-pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
+pub async fn keep_raised(file: Arc<ClockBoundFile>, shared: Arc<Shared>) {
     let naming = &shared.naming;
     let mut ticks = clock::in_step(CHECK_INTERVAL);
     let mut jumps = Jumps::default();
     loop {
         ticks.tick().await;
-        let wanted = naming.ceiling_wanted();
+        let wanted = naming.clock_bound_wanted();
         // Check for a jump only after reading `wanted`, so that the check covers the time on which `wanted` is based.
         let is_in_doubt = jumps.observe(clock::now(), clock::wall_us(), clock::now()) && has_judges(&shared);
         // A wrong clock must not raise the bound that the next run has to obey.
         let wanted = wanted.filter(|_| !is_in_doubt && shared.peers.own_clock_off().is_none());
-        let Some(ceiling) = wanted else { continue };
+        let Some(clock_bound) = wanted else { continue };
 
         let writer = file.clone();
         let began = clock::now();
         *file.writing_since.lock() = Some(began);
-        let mut writing = std::pin::pin!(spawn_blocking(move || writer.write(ceiling)));
+        let mut writing = std::pin::pin!(spawn_blocking(move || writer.write(clock_bound)));
         let written = loop {
             if let Ok(written) = tokio::time::timeout(CHECK_INTERVAL, &mut writing).await {
                 break written;
             }
             if let Some(reason) = shared.hung_disk() {
-                naming.ceiling_not_raised(reason);
+                naming.clock_bound_not_raised(reason);
             }
         };
         *file.writing_since.lock() = None;
 
         match written.map_err(|error| error.to_string()).and_then(|written| written.map_err(|error| error.to_string()))
         {
-            Ok(()) => naming.ceiling_raised(ceiling, clock::now().since_us(began)),
+            Ok(()) => naming.clock_bound_raised(clock_bound, clock::now().since_us(began)),
             Err(reason) => {
                 if naming.obstacle().is_none() {
                     tracing::error!(reason, "cannot persist the clock bound; retrying");
                 }
-                naming.ceiling_not_raised(reason);
+                naming.clock_bound_not_raised(reason);
             }
         }
     }
@@ -110,22 +110,22 @@ impl Jumps {
 }
 
 /// The file that holds the persisted clock bound.
-pub struct CeilingFile {
+pub struct ClockBoundFile {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
     name: &'static str,
     writing_since: Mutex<Option<Instant>>,
 }
 
-impl CeilingFile {
+impl ClockBoundFile {
     /// The file in a data directory.
-    pub fn new(vfs: Arc<dyn Vfs>, directory: &Path) -> CeilingFile {
-        CeilingFile::named(vfs, directory, NAME)
+    pub fn new(vfs: Arc<dyn Vfs>, directory: &Path) -> ClockBoundFile {
+        ClockBoundFile::named(vfs, directory, NAME)
     }
 
     /// Another file that holds one time in the same format.
-    pub(crate) fn named(vfs: Arc<dyn Vfs>, directory: &Path, name: &'static str) -> CeilingFile {
-        CeilingFile { vfs, directory: directory.to_owned(), name, writing_since: Mutex::default() }
+    pub(crate) fn named(vfs: Arc<dyn Vfs>, directory: &Path, name: &'static str) -> ClockBoundFile {
+        ClockBoundFile { vfs, directory: directory.to_owned(), name, writing_since: Mutex::default() }
     }
 
     /// For how many microseconds [`keep_raised`] has been waiting for the disk.
@@ -148,14 +148,14 @@ impl CeilingFile {
     }
 
     /// Replaces the bound atomically, and syncs it to disk. Blocks the calling thread.
-    pub fn write(&self, ceiling: Stamp) -> Result<()> {
+    pub fn write(&self, clock_bound: Stamp) -> Result<()> {
         let temporary = self.directory.join(format!("{}.new", self.name));
         if self.vfs.exists(&temporary)? {
             self.vfs.remove(&temporary)?;
         }
 
         let file = self.vfs.create(&temporary)?;
-        file.write_at(&encode(ceiling), 0)?;
+        file.write_at(&encode(clock_bound), 0)?;
         file.sync()?;
 
         self.vfs.rename(&temporary, &self.directory.join(self.name))?;
@@ -163,14 +163,14 @@ impl CeilingFile {
     }
 
     /// Another such file in the same directory.
-    pub(crate) fn sibling(&self, name: &'static str) -> CeilingFile {
-        CeilingFile::named(self.vfs.clone(), &self.directory, name)
+    pub(crate) fn sibling(&self, name: &'static str) -> ClockBoundFile {
+        ClockBoundFile::named(self.vfs.clone(), &self.directory, name)
     }
 }
 
-fn encode(ceiling: Stamp) -> Vec<u8> {
+fn encode(clock_bound: Stamp) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
-    put_frame(&mut out, SALT, &ceiling.0.to_le_bytes());
+    put_frame(&mut out, SALT, &clock_bound.0.to_le_bytes());
     out
 }
 
@@ -189,9 +189,9 @@ fn decode(bytes: Bytes) -> Result<Stamp> {
     }
 
     let mut reader = Reader::new("persisted clock bound", payload);
-    let ceiling = reader.i64()?;
+    let clock_bound = reader.i64()?;
     reader.end()?;
-    Ok(Stamp(ceiling))
+    Ok(Stamp(clock_bound))
 }
 
 #[cfg(test)]
@@ -222,7 +222,7 @@ mod tests {
         let vfs: Arc<dyn Vfs> = Arc::new(MemoryVfs::new());
         let directory = Path::new("/data");
         vfs.create_dir(directory).unwrap();
-        let file = CeilingFile::new(vfs.clone(), directory);
+        let file = ClockBoundFile::new(vfs.clone(), directory);
         assert_eq!(file.read().unwrap(), Stamp(0));
         file.write(Stamp(5)).unwrap();
         file.write(Stamp(1_700_000_000_000_000)).unwrap();

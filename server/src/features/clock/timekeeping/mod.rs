@@ -12,13 +12,13 @@ use std::time::Duration;
 use trefoil_cluster::liveness::{PROBATION_US, STEP_HELD_US, StepGuard, StepVerdict, TrustedTime, majority_ahead_us};
 use trefoil_model::Stamp;
 use trefoil_model::catch_up::{AHEAD_MAX_US, CatchUp};
-use trefoil_storage::received::namer::CEILING_STEP_US;
+use trefoil_storage::received::id_allocator::CLOCK_BOUND_STEP_US;
 
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::Shared;
 use crate::runtime::erased::spawn_blocking;
 
-pub use bound::{CeilingFile, keep_raised};
+pub use bound::{ClockBoundFile, keep_raised};
 
 /// How often the system clock is compared with the node's time.
 const TICK: Duration = Duration::from_millis(100);
@@ -29,8 +29,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maintains the time of one node.
 pub(crate) struct Timekeeper {
     judge: Judge,
-    trusted_file: Arc<CeilingFile>,
-    catch_up_file: Arc<CeilingFile>,
+    trusted_file: Arc<ClockBoundFile>,
+    catch_up_file: Arc<ClockBoundFile>,
     saved_catch_up: CatchUp,
 }
 
@@ -46,8 +46,8 @@ struct Judge {
 impl Timekeeper {
     /// Takes the system clock as the node's time, and guards it from now on. `ceiling` is the persisted clock bound of
     /// the previous run. Blocks.
-    pub(crate) fn open(ceiling_file: &CeilingFile, ceiling: Stamp) -> Timekeeper {
-        let file = |name| Arc::new(ceiling_file.sibling(name));
+    pub(crate) fn open(clock_bound_file: &ClockBoundFile, clock_bound: Stamp) -> Timekeeper {
+        let file = |name| Arc::new(clock_bound_file.sibling(name));
         let trusted_file = file("clock-trusted");
         let catch_up_file = file("clock-catch-up");
 
@@ -57,7 +57,7 @@ impl Timekeeper {
         clock::extend_catch_up(saved_catch_up);
 
         let saved_us = load(&trusted_file);
-        let previous_us = saved_us.or_else(|| (ceiling.0 > 0).then(|| ceiling.0 - CEILING_STEP_US));
+        let previous_us = saved_us.or_else(|| (clock_bound.0 > 0).then(|| clock_bound.0 - CLOCK_BOUND_STEP_US));
         let first_offset_us = previous_us.map_or(offset_us, |us| us.saturating_sub(clock::steady_us()));
         let published = TrustedClock::default();
         published.publish(first_offset_us, first_offset_us);
@@ -182,17 +182,17 @@ fn follow(shared: &Shared, offset_us: i64, step_us: i64) {
     }
 }
 
-fn load(file: &CeilingFile) -> Option<i64> {
+fn load(file: &ClockBoundFile) -> Option<i64> {
     let read = file.read().inspect_err(|error| tracing::error!(%error, "cannot read a clock file; ignoring it"));
     read.ok().map(|stamp| stamp.0).filter(|us| *us > 0)
 }
 
 /// Persists a time, and returns whether it is durable.
-fn save(file: &CeilingFile, us: i64) -> bool {
+fn save(file: &ClockBoundFile, us: i64) -> bool {
     file.write(Stamp(us)).inspect_err(|error| tracing::warn!(%error, "cannot write a clock file")).is_ok()
 }
 
-async fn save_off_runtime(file: &Arc<CeilingFile>, us: i64) -> bool {
+async fn save_off_runtime(file: &Arc<ClockBoundFile>, us: i64) -> bool {
     let file = file.clone();
     spawn_blocking(move || save(&file, us)).await.unwrap_or(false)
 }
@@ -200,7 +200,7 @@ async fn save_off_runtime(file: &Arc<CeilingFile>, us: i64) -> bool {
 /// The timestamp above which writes can resume, if the node's clock is behind timestamps that it has issued or stored.
 pub(crate) fn stalled_below(shared: &Shared) -> Option<Stamp> {
     let highest = shared.naming.seen().max(shared.replica.store().last_stamp());
-    (highest.0.saturating_sub(clock::stamp_us()) > AHEAD_MAX_US).then(|| highest.max(shared.naming.ceiling()))
+    (highest.0.saturating_sub(clock::stamp_us()) > AHEAD_MAX_US).then(|| highest.max(shared.naming.clock_bound()))
 }
 
 /// The alarm `clock_behind`.

@@ -20,7 +20,7 @@ impl AcceptedLosses {
         let mut pending = self.0.lock();
         let Some(accepted_at) = pending.get(&keyspace.id).copied() else { return true };
         let verified_at = |table| state.repairs().verification(table).and_then(|record| record.verified_at);
-        let is_audited = state.ring().vnodes().all(|vnode| state.names_tell((keyspace.id, vnode)))
+        let is_audited = state.ring().vnodes().all(|vnode| state.ids_imply_data((keyspace.id, vnode)))
             || state.schema().tables_in(keyspace).all(|table| verified_at(table.id) > Some(accepted_at));
         if is_audited {
             pending.remove(&keyspace.id);

@@ -115,7 +115,7 @@ impl RebuildAdmin {
             }
         };
 
-        let mut told: Vec<v1::WaitingVnodes> = Vec::new();
+        let mut reported: Vec<v1::WaitingVnodes> = Vec::new();
         for Waiting { slice: (keyspace, vnode), needed, found, why_not, demand } in waiting {
             let Some(keyspace) = state.schema().keyspace(keyspace) else { continue };
             if call.action() == v1::RebuildAction::AcceptLoss && demand == Demand::WhatIsLeft {
@@ -137,7 +137,7 @@ impl RebuildAdmin {
                 why_not,
                 accepted: demand == Demand::WhatIsLeft,
             };
-            merge_waiting(&mut told, one);
+            merge_waiting(&mut reported, one);
         }
 
         let is_asked =
@@ -150,7 +150,7 @@ impl RebuildAdmin {
         let losses = unaccepted(&state, self.cluster.node(), keyspace).into_iter().map(|(_, text)| text).collect();
 
         Ok(v1::NodeRebuild {
-            waiting: told,
+            waiting: reported,
             failing,
             losses,
             withdrawn: withdrawn as u64,
@@ -160,12 +160,12 @@ impl RebuildAdmin {
 }
 
 /// Adds `one` to `told`, merged with the vnodes that wait for the same reason. Vnodes must arrive in ascending order.
-fn merge_waiting(told: &mut Vec<v1::WaitingVnodes>, one: v1::WaitingVnodes) {
+fn merge_waiting(reported: &mut Vec<v1::WaitingVnodes>, one: v1::WaitingVnodes) {
     let is_same = |other: &&mut v1::WaitingVnodes| {
         (&other.keyspace, other.found, &other.why_not, other.accepted)
             == (&one.keyspace, one.found, &one.why_not, one.accepted)
     };
-    let Some(same) = told.iter_mut().find(is_same) else { return told.push(one) };
+    let Some(same) = reported.iter_mut().find(is_same) else { return reported.push(one) };
     for run in one.vnodes {
         append(&mut same.vnodes, run);
     }

@@ -53,9 +53,9 @@ pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Re
     let mut copying = Copying::fill(cluster.shared.identity.node, ground, range, source);
     copy(cluster, slice, &mut copying).await?;
 
-    let told = copying.filled(&present()?)?;
+    let reported = copying.filled(&present()?)?;
     let store = replication.store.clone();
-    let adopted = off_runtime(move || store.adopt(slice, told.set())).await;
+    let adopted = off_runtime(move || store.adopt(slice, reported.set())).await;
     Ok(adopted.ok_or(CopyError::Aborted)??)
 }
 

@@ -162,7 +162,7 @@ impl Rounds {
             let counts = &replication.counts;
             counts.reports.fetch_add(1, Ordering::Relaxed);
             counts.report_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            counts.slices_told.fetch_add(slices as u64, Ordering::Relaxed);
+            counts.slices_reported.fetch_add(slices as u64, Ordering::Relaxed);
         }
     }
 

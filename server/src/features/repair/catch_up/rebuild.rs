@@ -168,7 +168,7 @@ async fn announce(cluster: &Cluster) -> Result<BTreeSet<Slice>, RebuildError> {
     let mut copies = Copies::new();
     while let Some((node, slice, answer)) = asked.next().await {
         let current = answer.ok().filter(|answer| answer.placement == state.ring().placement(slice.1));
-        copies.extend(current.map(|answer| ((node, slice), answer.told.is_some())));
+        copies.extend(current.map(|answer| ((node, slice), answer.reported.is_some())));
     }
 
     let losses = &cluster.shared.replication.losses;

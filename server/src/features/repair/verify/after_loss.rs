@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A read repair copies a mutation without its ID. If the only holder of that ID then loses its data, or leaves because
-//! a move returns from Joint, equal received sets no longer prove equal data ([`ClusterState::names_tell`]). Until the
+//! a move returns from Joint, equal received sets no longer prove equal data ([`ClusterState::ids_imply_data`]). Until the
 //! comparison, the vnode neither moves nor purges tombstones, and a restore reads all its copies.
 //!
 //! One node runs it, batch by batch, and records its progress in the metadata. Nothing else is stored.
@@ -97,7 +97,7 @@ impl Comparer {
             return self.due.clear();
         }
 
-        self.due.retain(|slice, _| state.schema().keyspace(slice.0).is_some() && !state.names_tell(*slice));
+        self.due.retain(|slice, _| state.schema().keyspace(slice.0).is_some() && !state.ids_imply_data(*slice));
         for keyspace in state.schema().keyspaces() {
             self.compare_keyspace(keyspace.id).await;
         }
@@ -158,8 +158,9 @@ impl Comparer {
     /// The vnodes that have waited longest come first, so that those which keep failing cannot starve the others.
     fn next_batch(&mut self, state: &ClusterState, keyspace: &Keyspace, pass: &Pass) -> Option<Vec<Vnode>> {
         let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
-        let mut due: Vec<Vnode> =
-            vnodes.filter(|vnode| !state.names_tell((keyspace.id, *vnode)) && !pass.tried.contains(vnode)).collect();
+        let mut due: Vec<Vnode> = vnodes
+            .filter(|vnode| !state.ids_imply_data((keyspace.id, *vnode)) && !pass.tried.contains(vnode))
+            .collect();
         if due.is_empty() {
             return None;
         }

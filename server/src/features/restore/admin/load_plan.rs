@@ -124,7 +124,7 @@ impl LoadPlanner {
 
             report_refusal(&self.restores, place.clone(), &asked.cluster, &error).await;
             attempts += 1;
-            let chunk = damaged_object(&error).filter(|key| layout::parse_piece(key).is_some());
+            let chunk = damaged_object(&error).filter(|key| layout::parse_chunk(key).is_some());
             let is_new = chunk.is_some_and(|key| suspects.insert(key.to_owned()));
             if !is_new || attempts == PLAN_ATTEMPTS_MAX {
                 break Err(PlanError::Failed(error));
@@ -151,9 +151,9 @@ impl LoadPlanner {
             return Ok(planned);
         }
 
-        planned.told.warnings.extend(self.events.removal_warnings(&asked, Some(&planned.source)).await);
+        planned.reported.warnings.extend(self.events.removal_warnings(&asked, Some(&planned.source)).await);
         // A plan that needs the index has reported any error.
-        planned.told.warnings.extend(source.find_checked_index().await.ok().and_then(|found| found.warning()));
+        planned.reported.warnings.extend(source.find_checked_index().await.ok().and_then(|found| found.warning()));
         Ok(planned)
     }
 

@@ -97,7 +97,7 @@ impl RestoreAdmin {
         loop {
             let waited = began.elapsed();
             let planned = self.plan_once(caller, request.clone()).await?;
-            let at = Stamp(planned.told.at_us);
+            let at = Stamp(planned.reported.at_us);
             let is_behind = planned.is_latest && clock::catch_up().wall_us(at) < needed_us;
             let Some(rpo_max) = rpo_max.filter(|_| is_behind) else { return Ok(planned) };
 
@@ -120,17 +120,17 @@ impl RestoreAdmin {
         if !planned.has_data() {
             return Ok(planned);
         }
-        instant.apply(&mut planned.begun.plan, &mut planned.told);
+        instant.apply(&mut planned.begun.plan, &mut planned.reported);
 
         // Planning can take minutes, in which the schema may have changed.
         let state = self.cluster.state();
         let refused = |refusal: Refusal| schema::admin::refused(refusal.into(), &state);
-        planned.told.warnings.extend(state.schema().check_restored_types(&planned.begun.types).map_err(refused)?);
+        planned.reported.warnings.extend(state.schema().check_restored_types(&planned.begun.types).map_err(refused)?);
         let (_, warnings) = self
             .planner
             .try_entry(&state, &planned.entry(), (planned.begun.restore, planned.begun.tables.len()))
             .await?;
-        planned.told.warnings.extend(warnings);
+        planned.reported.warnings.extend(warnings);
         Ok(planned)
     }
 
@@ -197,7 +197,7 @@ impl RestoreAdmin {
         let service = ServiceRestore::new(self, caller, &request);
         let mut planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
         service.plan(&mut planned).map_err(v1::Error::into_status)?;
-        Ok(planned.told)
+        Ok(planned.reported)
     }
 
     pub(crate) async fn run_restore(
@@ -227,7 +227,7 @@ impl RestoreAdmin {
         applied_everywhere(&self.cluster, proposed.epoch, APPLY_TIMEOUT).await;
 
         let restore = Bytes::copy_from_slice(restore.as_bytes());
-        Ok(v1::RestoreBegan { restore, plan: Some(planned.told) })
+        Ok(v1::RestoreBegan { restore, plan: Some(planned.reported) })
     }
 
     pub(crate) async fn restore_status(

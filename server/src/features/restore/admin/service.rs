@@ -55,7 +55,7 @@ impl<'a> ServiceRestore<'a> {
 
         let begin = planned.has_data().then(|| planned.entry());
         let begun = begin.as_ref().map(after).transpose()?;
-        let renamed = planned.told.tables.iter().find(|table| table.name != table.name_here);
+        let renamed = planned.reported.tables.iter().find(|table| table.name != table.name_here);
         let service = Service {
             source: &planned.source,
             here: &here,
@@ -66,7 +66,7 @@ impl<'a> ServiceRestore<'a> {
         // Settings that are only listed as left out include the quotas of missing roles.
         let settings = service.settings(self.with_roles || !self.with_settings, Stamp(clock::wall_us()));
         let roles = service.roles();
-        planned.told.service = Some(self.describe(&roles, &settings, self.is_result && begin.is_some()));
+        planned.reported.service = Some(self.describe(&roles, &settings, self.is_result && begin.is_some()));
         if !self.with_roles && !self.with_settings {
             return Ok(None);
         }
@@ -90,7 +90,7 @@ impl<'a> ServiceRestore<'a> {
     /// Describes the roles and settings that are restored or left out. `has_begun` means that the tables already exist,
     /// so no later restore gives existing roles their grants on them.
     fn describe(&self, roles: &ServiceChanges, settings: &ServiceChanges, has_begun: bool) -> v1::PlannedService {
-        let mut told = v1::PlannedService::default();
+        let mut reported = v1::PlannedService::default();
         let is_admin = self.caller.may(Right::Admin, Object::Cluster);
         let listed = |items: &[String]| match items.len() {
             count if count == 0 || !is_admin => count.to_string(),
@@ -99,8 +99,8 @@ impl<'a> ServiceRestore<'a> {
         };
 
         if self.with_roles {
-            (told.roles, told.grants) = (roles.roles.clone(), roles.restored.clone());
-            told.left_out.extend(roles.skipped.iter().cloned());
+            (reported.roles, reported.grants) = (roles.roles.clone(), roles.restored.clone());
+            reported.left_out.extend(roles.skipped.iter().cloned());
         } else if !roles.entries.is_empty() {
             let names = listed(&roles.roles);
             let grants = listed(&roles.restored);
@@ -109,16 +109,16 @@ impl<'a> ServiceRestore<'a> {
                 (true, true) => "give them with `trefoil role grant`",
                 (true, false) => "--with-roles alone restores missing roles; existing ones need `trefoil role grant`",
             };
-            told.left_out.push(format!("roles: {names}, grants: {grants}; {advice}"));
+            reported.left_out.push(format!("roles: {names}, grants: {grants}; {advice}"));
         }
 
         if self.with_settings {
-            told.settings.clone_from(&settings.restored);
-            told.left_out.extend(settings.skipped.iter().cloned());
+            reported.settings.clone_from(&settings.restored);
+            reported.left_out.extend(settings.skipped.iter().cloned());
         } else if !settings.entries.is_empty() {
-            told.left_out.push(format!("settings: {}; --with-settings restores them", listed(&settings.restored)));
+            reported.left_out.push(format!("settings: {}; --with-settings restores them", listed(&settings.restored)));
         }
-        told
+        reported
     }
 
     /// Commits the result of [`ServiceRestore::plan`].
@@ -139,7 +139,7 @@ impl<'a> ServiceRestore<'a> {
         }
 
         let id = planned.has_data().then(|| Bytes::copy_from_slice(planned.begun.restore.as_bytes()));
-        committed.map(|()| v1::RestoreBegan { restore: id.unwrap_or_default(), plan: Some(planned.told) })
+        committed.map(|()| v1::RestoreBegan { restore: id.unwrap_or_default(), plan: Some(planned.reported) })
     }
 
     async fn commit(&self, changes: ServiceChanges) -> Result<(), v1::Error> {

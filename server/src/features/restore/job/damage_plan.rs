@@ -37,7 +37,7 @@ pub(super) async fn avoid_damage(repository: Repository, suspects: BTreeSet<Stri
     for key in suspects {
         // A suspect may be from another cluster's backups, and must not fail the plan.
         if repository.damage().check(&key).await.is_ok_and(|reason| reason.is_some()) {
-            damaged.extend(layout::parse_piece(&key));
+            damaged.extend(layout::parse_chunk(&key));
         }
     }
     repository.avoiding(damaged).avoiding_known_damage().await.map_err(failed)
@@ -65,7 +65,7 @@ pub(super) async fn skip_damage(
         };
 
         let key = damaged_object(&error).unwrap_or_default().to_owned();
-        let Some((node, number)) = layout::parse_piece(&key) else { return Err(error) };
+        let Some((node, number)) = layout::parse_chunk(&key) else { return Err(error) };
         let is_new = met.len() < SKIPPED_MAX && met.insert(key.clone());
         if !is_new || repository.damage().check(&key).await.map_err(failed)?.is_none() {
             return Err(error);
@@ -118,7 +118,7 @@ async fn search_backup(
     let mut objects: Vec<(String, u64)> =
         Vec::from_iter(repository.files_of_tables(&moment.manifest, tables).await?.into_iter().map(sized));
     let mut runs: Vec<_> =
-        moment.logs().into_iter().map(|(node, last)| (node, moment.sources[&node].part.first_piece..=last)).collect();
+        moment.logs().into_iter().map(|(node, last)| (node, moment.sources[&node].part.first_chunk..=last)).collect();
     runs.extend(salvaged.iter().map(|run| (run.node, run.first..=run.last)));
     for (node, numbers) in runs {
         objects.extend(repository.chunks_in(node, numbers).await?.into_iter().map(|chunk| (chunk.key, chunk.bytes)));

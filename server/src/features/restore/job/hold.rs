@@ -35,20 +35,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Writes and renews the holds for as long as the node runs. Only the lowest live node does so.
 pub async fn run(context: Arc<RestoreContext>) {
     // When each hold is due again.
-    let mut told: BTreeMap<Uuid, Instant> = BTreeMap::new();
+    let mut reported: BTreeMap<Uuid, Instant> = BTreeMap::new();
     let mut epochs = context.cluster.log.watch();
     loop {
         let state = context.cluster.state();
         // A node that catches up reads the same objects, however much later.
         let plans: BTreeMap<Uuid, &Bytes> = state.loads().iter().map(|(id, load)| (id, load.plan())).collect_map();
-        told.retain(|restore, _| plans.contains_key(restore));
+        reported.retain(|restore, _| plans.contains_key(restore));
 
         for (restore, plan) in plans.iter().filter(|_| context.cluster.is_lowest_alive()) {
-            if told.get(restore).is_some_and(|due| clock::now() < *due) {
+            if reported.get(restore).is_some_and(|due| clock::now() < *due) {
                 continue;
             }
             // A failure, as with read-only access to the bucket, neither delays the restore nor is retried at once.
-            told.insert(*restore, clock::after(RENEW_INTERVAL));
+            reported.insert(*restore, clock::after(RENEW_INTERVAL));
             if let (Some((rewind, _)), Some(backups)) = (state.rewind(*restore), &context.backups)
                 && let Err(error) = hold_for_undo(backups.archive(), rewind).await
             {
@@ -68,7 +68,7 @@ pub async fn run(context: Arc<RestoreContext>) {
                 let reason = error.message;
                 let record = record_in(plan);
                 if record.instant && !record.no_hold {
-                    told.insert(*restore, clock::after(RETRY_PAUSE));
+                    reported.insert(*restore, clock::after(RETRY_PAUSE));
                 }
                 tracing::warn!(%restore, reason, "cannot protect the backup from pruning; do not prune the bucket until the restore is complete");
             }

@@ -37,7 +37,7 @@ pub struct Plan {
     /// The contents of the metadata entry that begins the restore.
     pub begun: RestoreBegun,
     /// The description of the restore for the operator.
-    pub told: v1::RestorePlan,
+    pub reported: v1::RestorePlan,
     /// The inert options of the keyspaces that the restore creates, by keyspace name.
     pub keyspace_options: BTreeMap<String, InertOptions>,
     /// The metadata of the backed-up cluster at the point in time.
@@ -59,7 +59,7 @@ impl Plan {
 
     /// Fails if tables would be missing or incomplete without the operator's consent. `advice` says how to give it.
     pub(crate) fn check_complete(&self, advice: &str) -> Result<(), v1::Error> {
-        let Some(((first, others), kind)) = self.told.incomplete.split_first().zip(self.unaccepted) else {
+        let Some(((first, others), kind)) = self.reported.incomplete.split_first().zip(self.unaccepted) else {
             return Ok(());
         };
         let more = if others.is_empty() { String::new() } else { format!("; the plan lists {} more", others.len()) };
@@ -153,32 +153,32 @@ pub async fn plan(
     let mut keyspaces = wanted.keyspaces(&regions);
     let keyspace_options = wanted.meet_asked_factors(&mut keyspaces, &regions, &moment.state, &state);
 
-    let mut told = describe_plan(&moment, &wanted, &files, &state, &request, &keyspaces);
-    told.warnings = warnings(&past, &[HazardKind::AbsentLog]);
-    told.warnings.extend(after_latest.iter().map(Hazard::to_string).chain(lost).chain(origins.warnings));
-    told.warnings.extend(warnings(&past, &[HazardKind::EarlierLoss]));
-    told.warnings.extend(replication_differences(&wanted.keyspaces, &keyspaces, &moment.state, &state));
-    told.warnings.extend(warnings(&past, &[HazardKind::OpenBatch]));
+    let mut reported = describe_plan(&moment, &wanted, &files, &state, &request, &keyspaces);
+    reported.warnings = warnings(&past, &[HazardKind::AbsentLog]);
+    reported.warnings.extend(after_latest.iter().map(Hazard::to_string).chain(lost).chain(origins.warnings));
+    reported.warnings.extend(warnings(&past, &[HazardKind::EarlierLoss]));
+    reported.warnings.extend(replication_differences(&wanted.keyspaces, &keyspaces, &moment.state, &state));
+    reported.warnings.extend(warnings(&past, &[HazardKind::OpenBatch]));
 
     let mut omissions = wanted.left_out.clone();
-    omissions.extend(extras::describe_salvage(&moment, &asked(&what), &wanted, &mut told));
+    omissions.extend(extras::describe_salvage(&moment, &asked(&what), &wanted, &mut reported));
     if request.instant {
-        told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
+        reported.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
     }
-    told.warnings.extend(warnings(&past, &[HazardKind::SkippedDamage, HazardKind::Conflict]));
-    damage_plan::add_lost_ranges(&past, &mut told);
-    told.incomplete = texts(&omissions);
+    reported.warnings.extend(warnings(&past, &[HazardKind::SkippedDamage, HazardKind::Conflict]));
+    damage_plan::add_lost_ranges(&past, &mut reported);
+    reported.incomplete = texts(&omissions);
 
     let later = if is_cut(&request) { repository.writes_after_cut(&asked(&what), &moment).await } else { after_latest };
-    told.later_writes = later.as_ref().map(extras::later_writes);
+    reported.later_writes = later.as_ref().map(extras::later_writes);
 
-    let record = record(order, &repository, &moment, &told, origins.records);
+    let record = record(order, &repository, &moment, &reported, origins.records);
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     let unaccepted = first_refused(command, &consents, &omissions).map(|hazard| hazard.kind);
     let has_time = matches!(request.when, Some(When::AtUs(_))) || request.before_removal.is_some() || is_cut(&request);
     let is_latest = !has_time && !request.salvage;
     let source = moment.state.clone();
-    Ok(Plan { begun, told, keyspace_options, unaccepted, is_latest, lagging: moment.lagging(), source })
+    Ok(Plan { begun, reported, keyspace_options, unaccepted, is_latest, lagging: moment.lagging(), source })
 }
 
 /// The backups of `cluster` in all its buckets, for a plan.
@@ -282,7 +282,7 @@ async fn plan_without_data(
     let repository = open(bucket, connect, cluster).await?.with_required_regions(required);
     let (moment, _) = moment(&repository, request, &What::All(true)).await?;
 
-    let told = v1::RestorePlan {
+    let reported = v1::RestorePlan {
         backup: Bytes::copy_from_slice(moment.manifest.backup.as_bytes()),
         cut_us: moment.manifest.cut.0,
         at_us: moment.at.0,
@@ -297,7 +297,7 @@ async fn plan_without_data(
     let begun = RestoreBegun { restore: Uuid::nil(), plan: Bytes::new(), keyspaces, types, tables };
     Ok(Plan {
         begun,
-        told,
+        reported,
         keyspace_options: BTreeMap::new(),
         lagging: Vec::new(),
         unaccepted: None,
@@ -327,12 +327,12 @@ pub(super) async fn plan_load(load: Load<'_>) -> Result<(Bytes, v1::RestorePlan)
     let request = v1::RestoreRequest { bytes_per_s, from_regions, skip_damaged, ..v1::RestoreRequest::default() };
     let past = clear_hazards(repository, moment, Recovery::TableRewind, &consents(&request), asked, wanted).await?;
 
-    let mut told = describe_plan(moment, wanted, &files, state, &request, &[]);
-    told.warnings = past.warnings().map(Hazard::to_string).chain(origins.warnings).collect();
-    damage_plan::add_lost_ranges(&past, &mut told);
+    let mut reported = describe_plan(moment, wanted, &files, state, &request, &[]);
+    reported.warnings = past.warnings().map(Hazard::to_string).chain(origins.warnings).collect();
+    damage_plan::add_lost_ranges(&past, &mut reported);
     let order = order(place, state.cluster(), moment, wanted, bytes_per_s);
-    let record = record(order, repository, moment, &told, origins.records);
-    Ok((record.encode_to_vec().into(), told))
+    let record = record(order, repository, moment, &reported, origins.records);
+    Ok((record.encode_to_vec().into(), reported))
 }
 
 /// Fails if the backup is of a higher level than the cluster. Every node reads it, so none may be too old for it.
@@ -428,7 +428,7 @@ fn record(
     plan: &v1::RestorePlan,
     origins: Vec<v1::RestoreRecord>,
 ) -> v1::RestoreRecord {
-    let chunk = |(node, last_piece): (NodeId, u64)| v1::RestoreLog { node: node.0, last_piece };
+    let chunk = |(node, last_chunk): (NodeId, u64)| v1::RestoreLog { node: node.0, last_piece: last_chunk };
     let metadata_chunk = moment.point().findings.state_chunk.map(chunk).unwrap_or_default();
     v1::RestoreRecord {
         order: Some(v1::RestoreOrder { other_places: other_places(repository), ..order }),
@@ -505,7 +505,7 @@ fn describe_plan(
         });
     }
 
-    let chunks = |source: &Source| source.pieces.last().map_or(0, |last| last.number - source.part.first_piece + 1);
+    let chunks = |source: &Source| source.chunks.last().map_or(0, |last| last.number - source.part.first_chunk + 1);
     let logs = moment.sources.values().map(chunks).sum::<u64>();
     plan.objects = plan.tables.iter().map(|table| table.files).sum::<u64>() + logs + moment.sources.len() as u64 + 2;
     estimate(&mut plan, moment, wanted, state, request.bytes_per_s);

@@ -293,7 +293,7 @@ impl RewindPlanner {
         let base = repository.newest_base(&goal.wanted()).await.map_err(undo_failed)?;
         objects.add_files(repository, &base.manifest, &goal.tables_in(&self.state), true).await?;
         for log in &base.logs {
-            objects.add_chunks(repository, log.part.node, log.part.first_piece..=log.next(), true).await?;
+            objects.add_chunks(repository, log.part.node, log.part.first_chunk..=log.next(), true).await?;
         }
 
         refuse_known_damage(repository, base.manifest.backup, objects).await?;
@@ -322,7 +322,7 @@ impl RewindPlanner {
             let mut needed = RewindObjects::default();
             needed.add_files(repository, &moment.manifest, &sources, true).await?;
             for (node, last) in moment.logs() {
-                needed.add_chunks(repository, node, moment.sources[&node].part.first_piece..=last, true).await?;
+                needed.add_chunks(repository, node, moment.sources[&node].part.first_chunk..=last, true).await?;
             }
             needed.remove(&origin.record().skipped_objects);
 
@@ -344,7 +344,7 @@ impl RewindPlanner {
         let tables = goal.tables_in(&moment.state);
         objects.add_files(&self.repository, &moment.manifest, &tables, goal.is_instant).await?;
         for (node, last) in moment.logs() {
-            let first = moment.sources[&node].part.first_piece;
+            let first = moment.sources[&node].part.first_chunk;
             let numbers = first..=last.min(first.saturating_add(PRECHECKED_CHUNKS_MAX));
             objects.add_chunks(&self.repository, node, numbers, false).await?;
         }

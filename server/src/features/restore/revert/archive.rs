@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
 use tonic::Code;
-use trefoil_backup::objects::Piece;
+use trefoil_backup::objects::LogChunk;
 use trefoil_backup::restore::hazards::{Hazard, Recovery};
 use trefoil_backup::restore::revert::{Collector, Survey};
 use trefoil_meta::metadata::{ClusterState, Epoch};
@@ -210,9 +210,9 @@ impl<'a> Archive<'a> {
         let mut chunks = self.chunks(&self.base, since, until)?;
         chunks.retain(|_, stamps| stamps.is_some_and(|(lowest, highest)| highest > since && lowest <= until));
 
-        self.read(chunks, RevertStep::Surveying, |piece| {
+        self.read(chunks, RevertStep::Surveying, |chunk| {
             let mut bytes = 0;
-            let added = piece.for_each(|logged| {
+            let added = chunk.for_each(|logged| {
                 bytes += logged.record.bytes().len();
                 survey.add(&logged.record)
             });
@@ -236,12 +236,12 @@ impl<'a> Archive<'a> {
             "the records of the touched partitions would fill more than half of this node's free disk space; name fewer \
              partitions with --keys, or use a node with more space",
         );
-        self.read(chunks, step, |piece| {
-            collector.check_states(&piece.head, &state).map_err(core_error)?;
+        self.read(chunks, step, |log_chunk| {
+            collector.check_states(&log_chunk.head, &state).map_err(core_error)?;
             let mut bytes = 0;
-            let added = piece.for_each(|logged| {
+            let added = log_chunk.for_each(|logged| {
                 bytes += logged.record.bytes().len();
-                collector.add(piece.head.node, &logged.record)
+                collector.add(log_chunk.head.node, &logged.record)
             });
             added.map_err(core_error)?;
 
@@ -272,14 +272,14 @@ impl<'a> Archive<'a> {
         &mut self,
         chunks: LogChunks,
         current: RevertStep,
-        mut take: impl FnMut(&Piece) -> Result<usize, v1::Error>,
+        mut take: impl FnMut(&LogChunk) -> Result<usize, v1::Error>,
     ) -> Result<(), v1::Error> {
-        let fetches = chunks.keys().map(|(node, number)| self.repository.piece(*node, *number));
-        let mut pieces = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
+        let fetches = chunks.keys().map(|(node, number)| self.repository.chunk(*node, *number));
+        let mut log_chunks = stream::iter(fetches).buffered(CHUNKS_AT_ONCE);
 
         let mut done = 0;
-        while let Some(piece) = self.bucket.run(async { pieces.next().await.transpose() })? {
-            self.log_bytes += take(&piece)? as u64;
+        while let Some(chunk) = self.bucket.run(async { log_chunks.next().await.transpose() })? {
+            self.log_bytes += take(&chunk)? as u64;
             done += 1;
             self.bucket.session.send(step(current, done, chunks.len() as u64))?;
         }

@@ -178,8 +178,8 @@ async fn archived_through(
     region: &str,
 ) -> trefoil_s3::Result<Option<Stamp>> {
     let end_of = |node: NodeId| async move {
-        let Some(last) = repository.last_piece(node, 0).await? else { return Ok(None) };
-        repository.head(node, last).await.map(|head| Some((node, head.told)))
+        let Some(last) = repository.last_chunk(node, 0).await? else { return Ok(None) };
+        repository.head(node, last).await.map(|head| Some((node, head.reported)))
     };
     let ends: Vec<_> = lost_nodes(state, region).into_iter().map(end_of).collect();
     let closed: BTreeMap<NodeId, Stamp> = try_join_all(ends).await?.into_iter().flatten().collect();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::mutation::MutationParts;
 use trefoil_model::{ColumnId, ColumnKind, TableId};
@@ -15,7 +15,7 @@ pub(super) struct ReusedColumns(BTreeSet<(TableId, ColumnId)>);
 
 impl ReusedColumns {
     /// Compares the metadata that a chunk of the lost region records with the `present` one.
-    pub(super) fn observe(&mut self, head: &PieceHead, present: &ClusterState) -> trefoil_model::Result<()> {
+    pub(super) fn observe(&mut self, head: &LogChunkHead, present: &ClusterState) -> trefoil_model::Result<()> {
         for recorded in &head.states {
             for theirs in ClusterState::decode(recorded.state.clone())?.schema().tables() {
                 let Some(own) = present.schema().table(theirs.id) else { continue };

@@ -64,7 +64,7 @@ impl TopologyAdmin {
     pub(crate) fn watch_topology(self: &Arc<Self>, catch_up_end_us: i64) -> impl Stream<Item = v1::Topology> + use<> {
         let peers = self.cluster.shared.peers.changes();
         let epochs = self.cluster.log.watch();
-        stream::unfold(Watcher { catch_up_end_us, admin: self.clone(), peers, epochs, told: None }, Watcher::next)
+        stream::unfold(Watcher { catch_up_end_us, admin: self.clone(), peers, epochs, reported: None }, Watcher::next)
     }
 }
 
@@ -76,7 +76,7 @@ struct Watcher {
     admin: Arc<TopologyAdmin>,
     peers: watch::Receiver<u64>,
     epochs: watch::Receiver<Epoch>,
-    told: Option<v1::Topology>,
+    reported: Option<v1::Topology>,
 }
 
 impl Watcher {
@@ -87,13 +87,13 @@ impl Watcher {
             if clock::catch_up().end_us != self.catch_up_end_us {
                 return None;
             }
-            if self.told.is_some() && !self.admin.keeps_watchers() {
+            if self.reported.is_some() && !self.admin.keeps_watchers() {
                 return None;
             }
 
             let now = self.admin.topology();
-            if self.told.as_ref() != Some(&now) {
-                self.told = Some(now.clone());
+            if self.reported.as_ref() != Some(&now) {
+                self.reported = Some(now.clone());
                 return Some((now, self));
             }
 
@@ -207,7 +207,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use trefoil_cluster::topology::{Goal, Limits, Observations, plan};
-    use trefoil_meta::metadata::{Birth, Entry, Level, Member, Plan, TopologyChange, apply, birth_at};
+    use trefoil_meta::metadata::{BootstrapRecord, Entry, Level, Member, Plan, TopologyChange, apply, initial_state};
     use trefoil_meta::ring::Zone;
     use trefoil_model::VnodeBits;
 
@@ -226,9 +226,13 @@ mod tests {
             client_address: format!("{}:2", &at[3..]),
         };
         let members = ["eu/a", "eu/b", "eu/c"].map(member).to_vec();
-        let birth =
-            Birth { cluster: uuid::Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(2).unwrap(), members };
-        let mut state = birth_at(&birth, Level::NEWEST).unwrap();
+        let bootstrap = BootstrapRecord {
+            cluster: uuid::Uuid::nil(),
+            name: "c".into(),
+            vnode_bits: VnodeBits::new(2).unwrap(),
+            members,
+        };
+        let mut state = initial_state(&bootstrap, Level::NEWEST).unwrap();
         for (number, place) in ["eu/a", "eu/d", "us/a"].into_iter().enumerate() {
             state.add_node(zone(place), format!("s{number}:1"), format!("s{number}:2"));
         }

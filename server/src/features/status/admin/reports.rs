@@ -154,14 +154,14 @@ impl NodeReports {
     /// Adds the status of the hints to a report.
     fn report_hints(&self, report: &mut v1::NodeReport) {
         let hints = &self.cluster.shared.hints;
-        let told: BTreeMap<NodeId, TargetStatus> = hints.status();
-        report.hint_bytes = told.values().map(|status| status.pending_bytes).sum();
-        report.hint_oldest_s = told.values().map(TargetStatus::oldest_s).max().unwrap_or(0);
-        report.hints_paused = told.values().any(|status| status.is_paused);
+        let reported: BTreeMap<NodeId, TargetStatus> = hints.status();
+        report.hint_bytes = reported.values().map(|status| status.pending_bytes).sum();
+        report.hint_oldest_s = reported.values().map(TargetStatus::oldest_s).max().unwrap_or(0);
+        report.hints_paused = reported.values().any(|status| status.is_paused);
 
         // A node that has left the cluster lacks nothing.
         let state = self.cluster.state();
-        let of_members = told.iter().filter(|(node, _)| state.ring().is_member(**node));
+        let of_members = reported.iter().filter(|(node, _)| state.ring().is_member(**node));
         report.hints_refused = hints.refused_queue() + of_members.map(|(_, status)| status.refused()).sum::<u64>();
     }
 }

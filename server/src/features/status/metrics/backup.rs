@@ -18,8 +18,8 @@ const MIRROR_AGE_SECONDS: &str = "trefoil_backup_mirror_age_seconds";
 const FILES_WAITING: &str = "trefoil_backup_files_waiting";
 const FILES: &str = "trefoil_backup_files_total";
 const FILE_BYTES: &str = "trefoil_backup_file_bytes_total";
-const PIECES: &str = "trefoil_backup_log_pieces_total";
-const PIECE_BYTES: &str = "trefoil_backup_log_bytes_total";
+const LOG_CHUNKS: &str = "trefoil_backup_log_pieces_total";
+const LOG_CHUNK_BYTES: &str = "trefoil_backup_log_bytes_total";
 const GAPS: &str = "trefoil_backup_log_gaps_total";
 const FAILURES: &str = "trefoil_backup_failures_total";
 const REQUESTS: &str = "trefoil_backup_requests_total";
@@ -57,8 +57,8 @@ pub(super) fn collect_metrics(archive: Option<&Archive>) {
     let show = |name: &'static str, count: &AtomicU64| counter!(name).absolute(count.load(Ordering::Relaxed));
     show(FILES, &counts.files);
     show(FILE_BYTES, &counts.file_bytes);
-    show(PIECES, &counts.pieces);
-    show(PIECE_BYTES, &counts.piece_bytes);
+    show(LOG_CHUNKS, &counts.chunks);
+    show(LOG_CHUNK_BYTES, &counts.chunk_bytes);
     show(GAPS, &counts.gaps);
     show(FAILURES, &counts.failures);
     for (end, count) in [("complete", &counts.complete), ("failed", &counts.failed)] {
@@ -97,8 +97,8 @@ pub(super) fn describe() {
     );
     describe_counter!(FILES, "SSTables uploaded");
     describe_counter!(FILE_BYTES, Unit::Bytes, "Size of the SSTables uploaded");
-    describe_counter!(PIECES, "Commit log chunks uploaded");
-    describe_counter!(PIECE_BYTES, Unit::Bytes, "Size of the commit log chunks uploaded");
+    describe_counter!(LOG_CHUNKS, "Commit log chunks uploaded");
+    describe_counter!(LOG_CHUNK_BYTES, Unit::Bytes, "Size of the commit log chunks uploaded");
     describe_counter!(GAPS, "Gaps in the archive: commit log removed before it was archived");
     describe_counter!(FAILURES, "Backup steps that failed and were retried");
 

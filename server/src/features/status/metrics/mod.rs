@@ -232,10 +232,10 @@ fn collect_node(shared: &Shared) {
 }
 
 fn collect_hints(hints: &Hints) {
-    let told = hints.status();
-    let sum = |of: fn(&TargetStatus) -> u64| told.values().map(of).sum::<u64>();
+    let reported = hints.status();
+    let sum = |of: fn(&TargetStatus) -> u64| reported.values().map(of).sum::<u64>();
     gauge!(HINT_BYTES).set(sum(|status| status.pending_bytes) as f64);
-    gauge!(HINT_OLDEST_SECONDS).set(told.values().map(TargetStatus::oldest_s).max().unwrap_or(0) as f64);
+    gauge!(HINT_OLDEST_SECONDS).set(reported.values().map(TargetStatus::oldest_s).max().unwrap_or(0) as f64);
     gauge!(HINT_FILES_DAMAGED).set(sum(|status| status.damaged_files) as f64);
     counter!(HINTS_WRITTEN).absolute(sum(|status| status.written));
 

@@ -9,7 +9,7 @@ use crate::replication::{Replication, Summary};
 
 const REPORTS: &str = "trefoil_replication_reports_total";
 const REPORT_BYTES: &str = "trefoil_replication_report_bytes_total";
-const VNODES_TOLD: &str = "trefoil_replication_vnodes_told_total";
+const VNODES_REPORTED: &str = "trefoil_replication_vnodes_told_total";
 const TOO_LATE: &str = "trefoil_replication_too_late_total";
 const FETCHED: &str = "trefoil_replication_records_fetched_total";
 const COMPARED_BYTES: &str = "trefoil_replication_compared_bytes_total";
@@ -38,7 +38,7 @@ pub(super) fn collect_metrics(replication: &Replication, state: &ClusterState) {
     let show = |name: &'static str, count: &AtomicU64| counter!(name).absolute(count.load(Ordering::Relaxed));
     show(REPORTS, &counts.reports);
     show(REPORT_BYTES, &counts.report_bytes);
-    show(VNODES_TOLD, &counts.slices_told);
+    show(VNODES_REPORTED, &counts.slices_reported);
     show(TOO_LATE, &counts.too_late);
     show(FETCHED, &counts.fetched);
     show(COMPARED_BYTES, &counts.compared_bytes);
@@ -86,7 +86,7 @@ fn collect_keyspaces<'a>(summaries: impl Iterator<Item = (&'a str, &'a Summary)>
 pub(super) fn describe() {
     describe_counter!(REPORTS, "Replication reports sent");
     describe_counter!(REPORT_BYTES, Unit::Bytes, "Size of the replication reports sent");
-    describe_counter!(VNODES_TOLD, "Changed vnodes included in replication reports");
+    describe_counter!(VNODES_REPORTED, "Changed vnodes included in replication reports");
     describe_counter!(TOO_LATE, "Mutations refused as older than the closed timestamp");
     describe_counter!(FETCHED, "Missing mutations fetched from another replica's commit log");
     describe_counter!(

@@ -53,10 +53,10 @@ impl StorageAdmin {
 
         let hints = &self.cluster.shared.hints;
         let target = (call.target != 0).then_some(NodeId(call.target));
-        let told = hints.ask(action, target).await;
-        let told = told.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+        let reported = hints.ask(action, target).await;
+        let reported = reported.ok_or_else(|| Status::unavailable("the node is stopping"))?;
 
-        let targets = told.iter().map(|(node, status)| target_hints(*node, status)).collect();
+        let targets = reported.iter().map(|(node, status)| target_hints(*node, status)).collect();
         Ok(v1::NodeHints { targets, refused_queue: hints.refused_queue(), ..v1::NodeHints::default() })
     }
 }

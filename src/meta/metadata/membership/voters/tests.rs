@@ -9,7 +9,7 @@ use trefoil_model::VnodeBits;
 use uuid::Uuid;
 
 use super::*;
-use crate::metadata::{Birth, Level, Member, birth_at};
+use crate::metadata::{BootstrapRecord, Level, Member, initial_state};
 use crate::ring::{Node, Zone};
 
 fn ids(numbers: &[u32]) -> BTreeSet<NodeId> {
@@ -28,8 +28,10 @@ fn cluster(nodes: &str, voters: &[u32]) -> ClusterState {
     let nodes: BTreeMap<NodeId, Node> = nodes.split_whitespace().zip(1..).map(node).collect();
     let Node { zone, peer_address, client_address, .. } = nodes[&NodeId(1)].clone();
     let (vnode_bits, members) = (VnodeBits::DEFAULT, vec![Member { zone, peer_address, client_address }]);
-    let born = birth_at(&Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::TWO).unwrap();
-    let ring = Arc::new(Ring::at_birth(vnode_bits, nodes).unwrap());
+    let born =
+        initial_state(&BootstrapRecord { cluster: Uuid::nil(), name: "c".into(), vnode_bits, members }, Level::TWO)
+            .unwrap();
+    let ring = Arc::new(Ring::at_bootstrap(vnode_bits, nodes).unwrap());
     let voters = if voters.is_empty() { Voters::founding(&ring) } else { Voters::settled(ids(voters)) };
     ClusterState { ring, voters, ..born }
 }

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use tokio::time::Instant;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
 use trefoil_backup::objects::objects::origin::running_loads;
-use trefoil_backup::objects::{Coverage, IndexEntry, KeyspaceReach, PieceHead, RequiredRegions};
+use trefoil_backup::objects::{Coverage, IndexEntry, KeyspaceReach, LogChunkHead, RequiredRegions};
 use trefoil_backup::restore::{LogTail, Reached, Span};
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::{NodeId, Stamp};
@@ -132,7 +132,7 @@ fn loads_in(state: &ClusterState) -> impl Iterator<Item = Load> {
 }
 
 /// The headers of a log from `first` on, up to one that is missing or damaged.
-async fn heads_from(target: &Repository, node: NodeId, first: u64) -> Result<Vec<PieceHead>> {
+async fn heads_from(target: &Repository, node: NodeId, first: u64) -> Result<Vec<LogChunkHead>> {
     let mut heads = Vec::new();
     for number in (first..u64::MAX).take(HEADS_MAX) {
         let Some(head) = intact_head(target, node, number).await? else { break };

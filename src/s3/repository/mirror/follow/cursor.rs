@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_model::NodeId;
 use trefoil_storage::commitlog::Position;
 
@@ -52,7 +52,7 @@ pub(super) async fn locate(
     let Follower { source, target, .. } = *follower;
     let mut cursor = match known {
         Some(known @ Cursor { last: Some(last), .. }) if has_chunk(target, node, last.number).await? => known,
-        _ => match target.last_piece(node, 0).await? {
+        _ => match target.last_chunk(node, 0).await? {
             Some(number) => {
                 let to = intact_head(target, node, number).await?.map(|head| head.to);
                 Cursor { next: number.saturating_add(1), last: Some(LastChunk { number, to }) }
@@ -75,9 +75,9 @@ pub(super) async fn locate(
 
 /// The lowest chunk number in a log from `first` on.
 async fn first_chunk_from(repository: &Repository, node: NodeId, first: u64) -> Result<Option<u64>> {
-    let before = layout::piece(node, first.saturating_sub(1));
+    let before = layout::chunk(node, first.saturating_sub(1));
     let page = repository.store.list(&layout::log_of(node), Some(&before)).await?;
-    Ok(page.objects.iter().find_map(|listed| layout::parse_piece(&listed.key)).map(|(_, number)| number))
+    Ok(page.objects.iter().find_map(|listed| layout::parse_chunk(&listed.key)).map(|(_, number)| number))
 }
 
 /// Copies the next chunks of a log. It skips a damaged one, which a full run records.
@@ -89,7 +89,7 @@ pub(super) async fn copy_log(
 ) -> Result<(), Failure> {
     let Follower { source, target, .. } = *follower;
     for _ in 0..CHUNKS_MAX {
-        let key = layout::piece(node, cursor.next);
+        let key = layout::chunk(node, cursor.next);
         let (head, bytes) = match read_chunk(source, &key).await {
             Ok(chunk) => chunk,
             Err(error) if error.is_not_found() => return Ok(()),
@@ -123,9 +123,9 @@ pub(super) async fn copy_log(
 }
 
 /// The header and the bytes of an intact chunk.
-async fn read_chunk(source: &Repository, key: &str) -> Result<(PieceHead, Bytes)> {
+async fn read_chunk(source: &Repository, key: &str) -> Result<(LogChunkHead, Bytes)> {
     let bytes = checked(source, key).await?;
-    let head = decoded(key, PieceHead::read(key, &bytes))?;
+    let head = decoded(key, LogChunkHead::read(key, &bytes))?;
     let head = head.map_err(|_| damaged(key, "the object is shorter than its header"))?;
     source.check_own_cluster(key, head.cluster)?;
     Ok((head, bytes))

@@ -93,8 +93,8 @@ impl<'a> Tail<'a> {
         let mut surveys = Vec::new();
         for node in follower.source.nodes_with_logs().await? {
             let kept_from = pruned.log_starts.get(&node).copied().unwrap_or(1);
-            let first_listed = newest.and_then(|manifest| manifest.pieces.iter().find(|piece| piece.node == node));
-            let start = first_listed.map_or(1, |piece| piece.number);
+            let first_listed = newest.and_then(|manifest| manifest.chunks.iter().find(|chunk| chunk.node == node));
+            let start = first_listed.map_or(1, |chunk| chunk.number);
             let known = self.cursors.get(&node).copied();
 
             // A prune gives up the whole log of a retired node in this way.

@@ -17,7 +17,7 @@ impl Node {
     /// Writes at a given second, unlike [`Node::write`], whose HLC timestamps lie in the first one.
     fn write_at(&mut self, at_s: i64, mutation: &Mutation) {
         self.sequence += 1;
-        let name = MutationName { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
+        let name = MutationId { origin: NodeId(5), incarnation: 1, sequence: self.sequence };
         let record = CheckedRecord::encode(RecordKind::Named(name), KEYSPACE, Stamp(at_s * SECOND), mutation);
         let mut ends = Vec::new();
         self.store.append(std::slice::from_ref(&record), &mut ends).unwrap();

@@ -85,7 +85,7 @@ impl Watch {
         let nodes = Vec::from_iter(others.iter().copied().chain([archive.identity.node]));
         let read = |node: NodeId| async move {
             let known = self.ends.get(&node).copied().unwrap_or_default();
-            Ok((node, archive.repository.last_piece(node, known).await?.unwrap_or(known)))
+            Ok((node, archive.repository.last_chunk(node, known).await?.unwrap_or(known)))
         };
         stream::iter(nodes).map(read).buffered(LOGS_AT_ONCE).try_collect().await
     }
@@ -121,7 +121,7 @@ async fn note_lineage(
         return Ok(());
     }
 
-    let is_ahead = match archive.piece_head(archive.identity.node, end).await {
+    let is_ahead = match archive.chunk_head(archive.identity.node, end).await {
         Ok(head) => head.is_some_and(|head| writer.site().lacks(head.to)),
         // Archiving continues after a damaged chunk as after a gap.
         Err(StepError::Bucket(error)) if error.class == Class::Damaged => false,

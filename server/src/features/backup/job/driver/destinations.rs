@@ -81,7 +81,7 @@ impl Destinations {
             let is_there = |node| self.of_node(node).is_ok_and(|(home, _)| home == destination);
             let mut share = whole.clone();
             share.parts.retain(|part| is_there(part.node));
-            share.pieces.retain(|piece| is_there(piece.node));
+            share.chunks.retain(|chunk| is_there(chunk.node));
             (repository.clone(), share)
         };
         others.chain([(None, &self.own)]).map(share).collect()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil_backup::objects::objects::log_summary::LogSummary;
-use trefoil_backup::objects::{Chain, Incomplete, ListedPiece};
+use trefoil_backup::objects::{Chain, Incomplete, ListedChunk};
 use trefoil_model::{NodeId, Stamp};
 
 use super::Job;
@@ -72,7 +72,7 @@ impl Job {
     pub(super) async fn list_chunks(
         &mut self,
         chains: &BTreeMap<NodeId, Chain>,
-    ) -> Result<Vec<ListedPiece>, StepError> {
+    ) -> Result<Vec<ListedChunk>, StepError> {
         let mut downloads = Vec::new();
         for log in self.logs.values_mut().filter(|log| chains.contains_key(&log.node())) {
             let (_, repository) = self.destinations.of_node(log.node()).map_err(StepError::Intent)?;
@@ -80,13 +80,13 @@ impl Job {
         }
         stream::iter(downloads).buffer_unordered(DOWNLOADS_AT_ONCE).try_collect::<()>().await?;
 
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         for log in self.logs.values().filter(|log| chains.contains_key(&log.node())) {
             for (object, number) in log.objects.iter().zip(log.first()..) {
                 let object = object.expect("every chunk has just been hashed");
-                pieces.push(ListedPiece { node: log.node(), number, object });
+                chunks.push(ListedChunk { node: log.node(), number, object });
             }
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 }

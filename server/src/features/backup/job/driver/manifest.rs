@@ -39,7 +39,7 @@ impl Job {
             cut,
             state: state.encode().into(),
             parts: Vec::new(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             absent: self.absent(logs),
         };
         let unexpected = manifest.absent.iter().find(|absent| !self.excused.contains(&absent.node));
@@ -49,7 +49,7 @@ impl Job {
 
         let parts = logs.chains.keys().filter_map(|node| self.parts.get(node));
         manifest.parts = parts.map(|read| read.listed.clone()).collect();
-        manifest.pieces = self.list_chunks(&logs.chains).await?;
+        manifest.chunks = self.list_chunks(&logs.chains).await?;
         self.count_borrowed(&mut manifest);
 
         // Check the SSTables. A node does not look at those of a finished part again, so waiting would not help.

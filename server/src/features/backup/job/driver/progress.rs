@@ -45,7 +45,8 @@ impl NodeProgress {
 
     /// Why the node has no part yet.
     pub(super) fn trouble(&self) -> String {
-        let told = self.answer.as_ref().map(|answer| answer.trouble.clone()).filter(|told| !told.is_empty());
-        self.bucket_trouble.clone().or(told).unwrap_or_else(|| "it did not answer".to_owned())
+        let reported =
+            self.answer.as_ref().map(|answer| answer.trouble.clone()).filter(|reported| !reported.is_empty());
+        self.bucket_trouble.clone().or(reported).unwrap_or_else(|| "it did not answer".to_owned())
     }
 }

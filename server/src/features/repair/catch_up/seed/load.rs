@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
-use trefoil_backup::objects::PieceHead;
+use trefoil_backup::objects::LogChunkHead;
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::codec::CheckedRecord;
 use trefoil_model::{Direction, Error, Instant, KeyspaceId, ScanRange, Slice as RowSlice, Stamp, TableId, Vnode};
@@ -138,9 +138,9 @@ impl Load {
     }
 
     fn replay(&self, refill: &mut Refill, source: &Source) -> Result<(), Failure> {
-        let fetch = |head: &PieceHead| self.repository.piece(head.node, head.number);
+        let fetch = |head: &LogChunkHead| self.repository.chunk(head.node, head.number);
         let mut chunks =
-            stream::iter(source.pieces.iter().filter(|head| head.records > 0).map(fetch)).buffered(CHUNKS_AT_ONCE);
+            stream::iter(source.chunks.iter().filter(|head| head.records > 0).map(fetch)).buffered(CHUNKS_AT_ONCE);
         let mut buffer = Buffer::default();
         let mut since = clock::now();
 

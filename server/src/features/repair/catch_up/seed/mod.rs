@@ -22,7 +22,7 @@ use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::ColdSort;
 use trefoil_model::{KeyspaceId, NodeId, Vnode};
 use trefoil_s3::repository::{Repository, Source};
-use trefoil_storage::received::told::Told;
+use trefoil_storage::received::reported_state::ReportedState;
 use trefoil_storage::store::Adoption;
 use uuid::Uuid;
 
@@ -224,10 +224,10 @@ impl Seeding<'_> {
         let slice = (self.keyspace, vnode);
         let live = ask_received(self.cluster, source.part.node, slice).await;
         let live = live.ok().filter(|live| live.placement == state.ring().placement(vnode));
-        let Some((told, purged)) = live.and_then(|live| Some((live.told?, live.purged))) else {
+        let Some((reported, purged)) = live.and_then(|live| Some((live.reported?, live.purged))) else {
             return Err(Failure::Early(SeedError::ReplicaUnavailable));
         };
         let names = source.names.get(&slice).cloned().unwrap_or_default();
-        Ok(Adoption { slice, told: Told::new(names, told.floors().clone()), purged })
+        Ok(Adoption { slice, reported: ReportedState::new(names, reported.watermarks().clone()), purged })
     }
 }

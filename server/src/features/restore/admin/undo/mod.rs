@@ -67,7 +67,7 @@ struct Planned {
     /// Why the logs could not be read.
     doubt: Option<String>,
     /// The plan as the operator sees it.
-    told: v1::UndoPlan,
+    reported: v1::UndoPlan,
 }
 
 impl Planned {
@@ -83,7 +83,7 @@ impl Planned {
     /// whether a gap in the history matters.
     fn warn_of_unknown_history(&mut self) {
         if self.plan.lacks_history() {
-            self.told.restore.get_or_insert_default().warnings.push(format!(
+            self.reported.restore.get_or_insert_default().warnings.push(format!(
                 "the cluster no longer knows what has followed {}: deleted rows may return, and rewound partitions \
                  may get no old rows",
                 self.removal
@@ -102,17 +102,18 @@ impl Undoing<'_> {
         self.survey(&mut planned, lane.clone()).await?;
         self.compare(&mut planned, lane).await?;
 
-        planned.told.purged_tables = self.purged_tables(&planned, now);
-        Ok(planned.told)
+        planned.reported.purged_tables = self.purged_tables(&planned, now);
+        Ok(planned.reported)
     }
 
     pub(crate) async fn run(&self, lane: BlockingLane) -> Result<v1::UndoBegan, v1::Error> {
         let mut planned = self.prepare().await?;
-        self.check_skipped(&planned.told)?;
+        self.check_skipped(&planned.reported)?;
         self.check_purged(&mut planned, lane.now())?;
 
         let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
-        let old_through = planned.told.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
+        let old_through =
+            planned.reported.restore.as_ref().filter(|_| keeps_claims).map(|restore| Stamp(restore.at_us));
         let mut announcement = Announcement::publish(&self.admin.cluster, &planned.plan.begun, old_through).await?;
         self.check_recent_rewinds(&mut planned)?;
         self.complete_plan(&mut planned, &mut announcement, lane).await?;
@@ -128,7 +129,7 @@ impl Undoing<'_> {
             commit_everywhere(&self.admin.cluster, recorded(Entry::from(creating))).await?;
         }
         announcement.begin(recorded(Entry::UndoBegun(Box::new(planned.plan.begun)))).await?;
-        Ok(v1::UndoBegan { restore, plan: Some(planned.told), creating_restore })
+        Ok(v1::UndoBegan { restore, plan: Some(planned.reported), creating_restore })
     }
 
     /// Plans everything that does not depend on the live rows.
@@ -150,7 +151,7 @@ impl Undoing<'_> {
         admin.planner.check_archived(&removal.to_string(), removal.at, &planned.lagging)?;
         let rest = format!("trefoil restore run --keyspace {} --before-event {}", removal.keyspace, removal.event);
         planned.check_complete(&format!("restore the rest with `{rest} --accept-incomplete`"))?;
-        let Plan { begun, told: mut restore, keyspace_options, source, .. } = planned;
+        let Plan { begun, reported: mut restore, keyspace_options, source, .. } = planned;
 
         // Planning can take minutes, in which the schema may have changed.
         let state = admin.cluster.state();
@@ -190,7 +191,7 @@ impl Undoing<'_> {
         restore.warnings.append(&mut plan.warnings);
         let merged = merges.keys().filter_map(|id| state.schema().table(*id));
 
-        let told = v1::UndoPlan {
+        let reported = v1::UndoPlan {
             event: removal.event.clone(),
             statement: removal.to_string(),
             event_us: removal.at.0,
@@ -210,11 +211,11 @@ impl Undoing<'_> {
             state,
             open: BTreeSet::new(),
             doubt: None,
-            told,
+            reported,
         };
 
         let warnings = self.try_entries(&planned).await?;
-        planned.told.restore.get_or_insert_default().warnings.extend(warnings);
+        planned.reported.restore.get_or_insert_default().warnings.extend(warnings);
         Ok(planned)
     }
 
@@ -268,7 +269,7 @@ impl Undoing<'_> {
         self.request.merge() != v1::UndoMerge::All && !planned.plan.begun.merges.is_empty()
     }
 
-    fn order(&self, Planned { plan, told, open, .. }: &Planned, lane: &BlockingLane) -> Result<Order, v1::Error> {
+    fn order(&self, Planned { plan, reported, open, .. }: &Planned, lane: &BlockingLane) -> Result<Order, v1::Error> {
         let state = self.admin.cluster.state();
         let location = self.admin.backups.location().cloned();
         let tables: Vec<_> = plan.begun.merges.keys().filter_map(|id| TableView::of(&state, *id)).collect();
@@ -278,7 +279,7 @@ impl Undoing<'_> {
         Ok(Order {
             undo: (plan.begun.restore.restore, plan.begun.restore.plan.clone()),
             request: self.request.clone(),
-            event: told.event.clone(),
+            event: reported.event.clone(),
             readable: readable.map(|it| it.table.id).collect(),
             tables,
             open: open.clone(),
@@ -306,7 +307,7 @@ impl Undoing<'_> {
                     "the logs since the event cannot be read ({}), so backdated writes are assumed; a retry may help",
                     error.message
                 );
-                planned.told.restore.get_or_insert_default().warnings.push(doubt.clone());
+                planned.reported.restore.get_or_insert_default().warnings.push(doubt.clone());
                 planned.doubt = Some(doubt);
                 plan.purging.extend(plan.begun.merges.keys().map(|table| (*table, PurgeRisk::WORST)));
             }
@@ -330,7 +331,7 @@ impl Undoing<'_> {
         let began = lane.now();
         let found = survey(order, lane).await.inspect_err(self.admin.planner.damage_reporter())?;
 
-        let warnings = &mut planned.told.restore.get_or_insert_default().warnings;
+        let warnings = &mut planned.reported.restore.get_or_insert_default().warnings;
         let now = began.timestamp();
         for (id, old) in &found {
             let (Some(view), Some(newest)) = (TableView::of(&state, *id), old.others) else { continue };
@@ -359,11 +360,11 @@ impl Undoing<'_> {
         let order = self.order(planned, &lane)?;
         let report = compare(order, lane).await.inspect_err(self.admin.planner.damage_reporter())?;
 
-        let Planned { plan, told, .. } = planned;
+        let Planned { plan, reported, .. } = planned;
         adapt(&mut plan.begun.restore, report.adaptations);
-        told.compared = true;
-        told.overlaps = report.overlaps;
-        for overlap in &mut told.overlaps {
+        reported.compared = true;
+        reported.overlaps = report.overlaps;
+        for overlap in &mut reported.overlaps {
             if !self.caller.may(Right::Read, Object::Table(&overlap.keyspace, &overlap.table)) {
                 overlap.listed.clear();
             }
@@ -386,37 +387,37 @@ impl Undoing<'_> {
 
     /// Checks for partitions that were rewound during the planning. From the announcement on, none can be.
     fn check_recent_rewinds(&self, planned: &mut Planned) -> Result<(), v1::Error> {
-        let Planned { removal, plan, source, told, .. } = planned;
+        let Planned { removal, plan, source, reported, .. } = planned;
         let state = self.admin.cluster.log.state();
         let mut recent = plan.find_rewound_tables(removal, &Aftermath::of(removal, source, &state, &[]), &state);
-        recent.retain(|table| !told.rewound_tables.contains(table));
-        told.rewound_tables.append(&mut recent);
-        self.check_skipped(told)
+        recent.retain(|table| !reported.rewound_tables.contains(table));
+        reported.rewound_tables.append(&mut recent);
+        self.check_skipped(reported)
     }
 
-    fn check_skipped(&self, told: &v1::UndoPlan) -> Result<(), v1::Error> {
-        if !told.rewound_tables.is_empty() && !self.request.skip_rewound {
+    fn check_skipped(&self, reported: &v1::UndoPlan) -> Result<(), v1::Error> {
+        if !reported.rewound_tables.is_empty() && !self.request.skip_rewound {
             return Err(precondition(format!(
                 "partitions of {} were rewound since the event, and would get no old rows; pass --skip-rewound to \
                  undo the rest, and read their old rows with `trefoil backup get --before-event {}`",
-                told.rewound_tables.join(", "),
-                told.event
+                reported.rewound_tables.join(", "),
+                reported.event
             )));
         }
 
-        if told.skipped_tables.is_empty() || self.request.skip_counters {
+        if reported.skipped_tables.is_empty() || self.request.skip_counters {
             return Ok(());
         }
         Err(precondition(format!(
             "old counts cannot be merged into the existing counter tables {}; pass --skip-counters to undo the rest, \
              or drop these tables first to get their old counts back",
-            told.skipped_tables.join(", ")
+            reported.skipped_tables.join(", ")
         )))
     }
 
     fn check_purged(&self, planned: &mut Planned, now: Stamp) -> Result<(), v1::Error> {
-        planned.told.purged_tables = self.purged_tables(planned, now);
-        if planned.told.purged_tables.is_empty() || self.request.accept_purged_deletes {
+        planned.reported.purged_tables = self.purged_tables(planned, now);
+        if planned.reported.purged_tables.is_empty() || self.request.accept_purged_deletes {
             return Ok(());
         }
 
@@ -440,7 +441,7 @@ impl Undoing<'_> {
         Err(planned.refusal(format!(
             "{} may have purged tombstones since the event, so old rows that were deleted since may return; pass \
              --accept-purged-deletes to undo anyway",
-            planned.told.purged_tables.join(", ")
+            planned.reported.purged_tables.join(", ")
         )))
     }
 

@@ -93,15 +93,15 @@ impl Extras<'_> {
         // Spawned, so that the requests advance while a chunk is applied.
         let fetch = |number: u64| {
             let repository = self.repository.clone();
-            runtime.spawn(async move { repository.piece(run.node, number).await })
+            runtime.spawn(async move { repository.chunk(run.node, number).await })
         };
 
-        let mut pieces = stream::iter(run.first..=run.last).map(fetch).buffered(CHUNKS_AT_ONCE);
-        while let Some(fetched) = runtime.block_on(pieces.next()) {
+        let mut chunks = stream::iter(run.first..=run.last).map(fetch).buffered(CHUNKS_AT_ONCE);
+        while let Some(fetched) = runtime.block_on(chunks.next()) {
             job.proceed(&mut since)?;
-            let piece = fetched.map_err(|error| Failure::transient(error.to_string()))??;
-            salvage_chunk(&piece, self.moment.manifest.cut, load)?;
-            progress.bytes_fetched.fetch_add(piece.bytes(), Ordering::Relaxed);
+            let chunk = fetched.map_err(|error| Failure::transient(error.to_string()))??;
+            salvage_chunk(&chunk, self.moment.manifest.cut, load)?;
+            progress.bytes_fetched.fetch_add(chunk.bytes(), Ordering::Relaxed);
             progress.bytes_loaded.fetch_add(load.take_loaded_bytes(), Ordering::Relaxed);
             progress.requests.fetch_add(1, Ordering::Relaxed);
             progress.steps_done.fetch_add(1, Ordering::Relaxed);

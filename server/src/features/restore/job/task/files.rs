@@ -26,14 +26,14 @@ pub(super) struct Files<'a> {
     /// The log records that each merge includes, in an undo.
     staged: Option<&'a Staged<'a>>,
     /// The fetched bytes and requests that have already been added to the task's progress.
-    told: Mutex<(u64, u64)>,
+    reported: Mutex<(u64, u64)>,
 }
 
 impl<'a> Files<'a> {
     pub(super) fn new(job: &'a Job, repository: &Repository, moment: &Arc<Moment>, load: &'a TableLoad) -> Files<'a> {
         #[allow(clippy::disallowed_methods, reason = "it follows a stored plan")]
         let at = TableAt::new(repository, moment, (load.keyspace, load.source), job.context.runtime.clone());
-        Files { job, at: Arc::new(at.with_merges(LARGE_STEPS)), load, staged: None, told: Mutex::default() }
+        Files { job, at: Arc::new(at.with_merges(LARGE_STEPS)), load, staged: None, reported: Mutex::default() }
     }
 
     pub(super) fn with_staged(self, staged: &'a Staged<'a>) -> Files<'a> {
@@ -116,13 +116,13 @@ impl<'a> Files<'a> {
 
     /// Adds the bytes and requests fetched since the previous call to the task's progress.
     fn count(&self) {
-        let mut told = self.told.lock();
+        let mut reported = self.reported.lock();
         let (bytes, requests) = self.at.fetched();
         let progress = &self.job.task.progress;
         let more = |counter: &AtomicU64, now: u64, before: u64| counter.fetch_add(now - before, Ordering::Relaxed);
-        more(&progress.bytes_fetched, bytes, told.0);
-        more(&progress.requests, requests, told.1);
-        *told = (bytes, requests);
+        more(&progress.bytes_fetched, bytes, reported.0);
+        more(&progress.requests, requests, reported.1);
+        *reported = (bytes, requests);
     }
 }
 

@@ -160,7 +160,7 @@ impl Job {
         let loads: Vec<TableLoad> = loads.into_iter().map(|load| self.clipped(load)).collect();
         let files: Vec<Files<'_>> = loads.iter().map(|load| Files::new(self, repository, moment, load)).collect();
         let wanted = chunks_to_replay(point, &loads, &self.notes.lock());
-        let pieces = wanted.len();
+        let chunks = wanted.len();
         let logs = Logs { job: self, repository, point, loads: &loads, wanted };
         if self.is_instant() {
             return instant::load(self, &logs, &extras, &files);
@@ -169,7 +169,7 @@ impl Job {
         // Load them. The logs are started first, because a large log takes longest.
         let mut work = vec![Work::Logs(logs)];
         work.extend(files.iter().flat_map(|files| files.steps().into_iter().map(move |step| Work::Files(files, step))));
-        self.task.progress.steps.fetch_add((pieces + work.len() - 1) as u64 + extras.steps(), Ordering::Relaxed);
+        self.task.progress.steps.fetch_add((chunks + work.len() - 1) as u64 + extras.steps(), Ordering::Relaxed);
         self.all(&work)?;
 
         extras.load()?;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use trefoil_backup::archive::CHUNK_BYTES;
-use trefoil_backup::objects::{Piece, PieceHead};
+use trefoil_backup::objects::{LogChunk, LogChunkHead};
 use trefoil_backup::restore::{PointInTime, Replay, TableLoad, has_records_through, spanned_bytes};
 use trefoil_model::Stamp;
 use trefoil_s3::repository::Repository;
@@ -29,7 +29,7 @@ pub(super) struct Logs<'a> {
     pub(super) point: PointInTime<'a>,
     pub(super) loads: &'a [TableLoad],
     /// The chunks that are left to be read.
-    pub(super) wanted: Vec<&'a PieceHead>,
+    pub(super) wanted: Vec<&'a LogChunkHead>,
 }
 
 impl Logs<'_> {
@@ -47,16 +47,16 @@ impl Logs<'_> {
         let Logs { job, repository, point, loads, wanted } = self;
         let progress = &job.task.progress;
         let mut replay = Replay::new(*point, loads);
-        let mut pieces = ChunkPrefetcher::new(&job.context.runtime, repository, point.at, wanted.iter().copied());
+        let mut chunks = ChunkPrefetcher::new(&job.context.runtime, repository, point.at, wanted.iter().copied());
         let mut since = clock::now();
 
         for head in wanted {
             job.proceed(&mut since)?;
-            if let Some(piece) = pieces.next(head)? {
-                progress.bytes_fetched.fetch_add(piece.bytes(), Ordering::Relaxed);
+            if let Some(chunk) = chunks.next(head)? {
+                progress.bytes_fetched.fetch_add(chunk.bytes(), Ordering::Relaxed);
                 progress.requests.fetch_add(1, Ordering::Relaxed);
                 let mut applied = 0;
-                let outcome = replay.apply(&piece, |replay| {
+                let outcome = replay.apply(&chunk, |replay| {
                     applied += 1;
                     if replay.is_full() { flush(replay) } else { Ok(()) }
                 });
@@ -86,14 +86,14 @@ struct ChunkPrefetcher<'a, I> {
     at: Stamp,
     left: I,
     /// The fetches in flight, each with its approximate size in bytes.
-    coming: VecDeque<(JoinHandle<trefoil_s3::Result<Piece>>, u64)>,
+    coming: VecDeque<(JoinHandle<trefoil_s3::Result<LogChunk>>, u64)>,
 }
 
-impl<'a, I: Iterator<Item = &'a PieceHead>> ChunkPrefetcher<'a, I> {
+impl<'a, I: Iterator<Item = &'a LogChunkHead>> ChunkPrefetcher<'a, I> {
     fn new(runtime: &'a Handle, repository: &'a Repository, at: Stamp, heads: I) -> ChunkPrefetcher<'a, I> {
-        let mut pieces = ChunkPrefetcher { runtime, repository, at, left: heads, coming: VecDeque::new() };
-        pieces.prefetch();
-        pieces
+        let mut chunks = ChunkPrefetcher { runtime, repository, at, left: heads, coming: VecDeque::new() };
+        chunks.prefetch();
+        chunks
     }
 
     fn prefetch(&mut self) {
@@ -105,20 +105,20 @@ impl<'a, I: Iterator<Item = &'a PieceHead>> ChunkPrefetcher<'a, I> {
             let node = head.node;
             let number = head.number;
             let bytes = spanned_bytes(head).unwrap_or(u64::MAX).min(CHUNK_BYTES as u64);
-            self.coming.push_back((self.runtime.spawn(async move { repository.piece(node, number).await }), bytes));
+            self.coming.push_back((self.runtime.spawn(async move { repository.chunk(node, number).await }), bytes));
         }
     }
 
     /// Waits for the chunk of `head`, which must be the next head. Returns `None` if it has no records up to the point
     /// in time.
-    fn next(&mut self, head: &PieceHead) -> Result<Option<Piece>, Failure> {
+    fn next(&mut self, head: &LogChunkHead) -> Result<Option<LogChunk>, Failure> {
         if !has_records_through(head, self.at) {
             return Ok(None);
         }
         let Some((coming, _)) = self.coming.pop_front() else { return Ok(None) };
         self.prefetch();
         match self.runtime.block_on(coming) {
-            Ok(piece) => Ok(Some(piece?)),
+            Ok(chunk) => Ok(Some(chunk?)),
             Err(error) => Err(Failure::transient(error.to_string())),
         }
     }

@@ -183,7 +183,7 @@ impl RestoreTasks {
     }
 
     fn damaged_chunk(&self, restore: Uuid) -> Option<String> {
-        self.damaged_object(restore).filter(|key| layout::parse_piece(key).is_some())
+        self.damaged_object(restore).filter(|key| layout::parse_chunk(key).is_some())
     }
 
     /// The keys of the damaged log chunks that have stopped recent tasks. A read-only bucket has no record of them.
@@ -247,7 +247,7 @@ impl Task {
     fn report(&self) -> v1::RestoreShare {
         let Progress { steps, steps_done, bytes_fetched, requests, bytes_loaded, records, instant } = &self.progress;
         let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        let mut told = v1::RestoreShare {
+        let mut reported = v1::RestoreShare {
             steps: of(steps),
             steps_done: of(steps_done),
             bytes_fetched: of(bytes_fetched),
@@ -256,17 +256,17 @@ impl Task {
             records: of(records),
             ..v1::RestoreShare::default()
         };
-        instant.describe(&mut told);
+        instant.describe(&mut reported);
 
         match &*self.standing.lock() {
-            Standing::Running => told.set_state(v1::RestoreShareState::Running),
-            Standing::Done => told.set_state(v1::RestoreShareState::Done),
+            Standing::Running => reported.set_state(v1::RestoreShareState::Running),
+            Standing::Done => reported.set_state(v1::RestoreShareState::Done),
             Standing::Stopped(failure) => {
-                told.set_state(v1::RestoreShareState::Stopped);
-                (told.error, told.retry) = (failure.reason.clone(), failure.may_retry());
+                reported.set_state(v1::RestoreShareState::Stopped);
+                (reported.error, reported.retry) = (failure.reason.clone(), failure.may_retry());
             }
         }
-        told
+        reported
     }
 
     /// Asks the task to stop, and waits for its thread to end.

@@ -150,7 +150,7 @@ impl<'a> Origins<'a> {
 fn expected(origin: &Origin, table: &OriginTable) -> Expected {
     let point = origin.moment.point();
     let files = || point.files_of(table.source).map(|(_, file)| &file.meta);
-    let chunks = point.sources.values().flat_map(|source| &source.pieces).filter_map(|head| head.stamps);
+    let chunks = point.sources.values().flat_map(|source| &source.chunks).filter_map(|head| head.stamps);
     let lowest = files().map(|meta| meta.stamps).chain(chunks).map(|(lowest, _)| lowest);
     Expected {
         // Salvaged writes are later than the point in time, but not than the plan.

@@ -142,7 +142,7 @@ async fn every_attempt_reads_what_was_there_when_the_restore_was_planned() {
     let at = source.times()[2];
     let mut logs = source.logs.clone();
     let last = logs.get_mut(&NodeId(1)).unwrap();
-    let late = layout::piece(NodeId(1), *last);
+    let late = layout::chunk(NodeId(1), *last);
     *last -= 1;
     let target = Target::planned(&source, THREE, &logs);
     let watched = Arc::new(Faulty::new(source.bucket.clone(), |_, _| None));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use trefoil_backup::restore::hazards::Recovery;
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Level, Member, birth_at};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Level, Member, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{CreateType, DropKeyspace, Field, Type, UserType, VnodeBits};
 use trefoil_proto::v1;
@@ -95,7 +95,7 @@ async fn a_backup_of_a_higher_level_is_refused() {
         Recovery::Restore,
     )
     .await;
-    let refusal = format!("{:?}", planned.map(|plan| plan.told).unwrap_err());
+    let refusal = format!("{:?}", planned.map(|plan| plan.reported).unwrap_err());
     assert!(refusal.contains("restoring this backup: needs cluster level 7"), "{refusal}");
 }
 
@@ -108,8 +108,8 @@ async fn a_plan_records_where_its_metadata_is() {
         client_address: format!("{name}:2"),
     };
     let (vnode_bits, members) = (VnodeBits::new(4).unwrap(), ["a", "b", "c"].map(member).into());
-    let birth = Birth { cluster: Uuid::from_u128(0xdd), name: "demo".into(), vnode_bits, members };
-    let state = begun(&source, What::Keyspace("ks".into()), &birth_at(&birth, Level::RELEASED).unwrap()).await;
+    let bootstrap = BootstrapRecord { cluster: Uuid::from_u128(0xdd), name: "demo".into(), vnode_bits, members };
+    let state = begun(&source, What::Keyspace("ks".into()), &initial_state(&bootstrap, Level::RELEASED).unwrap()).await;
     let stored = state.loads().closed().values().next().unwrap().plan.clone();
     assert!(v1::RestoreRecord::decode(stored).unwrap().metadata_chunk.is_some());
 }

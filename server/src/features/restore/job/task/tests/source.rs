@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use trefoil_backup::objects::{Listed, ListedPart, Manifest, Part, Piece, PieceHead, Scope, StoredFile, layout};
-use trefoil_meta::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
+use trefoil_backup::objects::{Listed, ListedPart, LogChunk, LogChunkHead, Manifest, Part, Scope, StoredFile, layout};
+use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, CreateType,
-    Deletion, Field, Identity, Mutation, MutationName, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions,
+    Deletion, Field, Identity, Mutation, MutationId, NodeId, PartitionKey, Row, Stamp, TableId, TableOptions,
     Timestamp, Type, UserType, VnodeBits,
 };
 use trefoil_s3::repository::Repository;
@@ -48,8 +48,8 @@ impl Shape {
             })
         });
         let vnode_bits = VnodeBits::new(self.vnode_bits).unwrap();
-        let seed = Birth { cluster, name: "demo".into(), vnode_bits, members: members.collect() };
-        let state = birth_at(&seed, Level::ONE).unwrap();
+        let seed = BootstrapRecord { cluster, name: "demo".into(), vnode_bits, members: members.collect() };
+        let state = initial_state(&seed, Level::ONE).unwrap();
         let entry = CreateKeyspace { name: "ks".into(), replication: BTreeMap::new(), if_not_exists: false };
         changed(&state, &Entry::from(entry))
     }
@@ -96,9 +96,9 @@ pub type Rows = BTreeMap<Vec<u8>, String>;
 struct Node {
     id: NodeId,
     store: Store,
-    piece: u64,
+    chunk: u64,
     position: Position,
-    told: Stamp,
+    reported: Stamp,
 }
 
 /// The cluster that was, and its bucket.
@@ -127,7 +127,7 @@ impl Source {
             let store = Store::open(vfs, options(), identity, &crate::node::table_specs(&state)).unwrap();
             let position = store.log_first();
             store.replication_log().set_archived(Some(position)).unwrap();
-            Node { id: node.id, store, piece: 0, position, told: Stamp(0) }
+            Node { id: node.id, store, chunk: 0, position, reported: Stamp(0) }
         });
         let nodes = nodes.collect();
         let (written, logs) = (Vec::new(), BTreeMap::new());
@@ -155,7 +155,7 @@ impl Source {
         let store = Store::open(Arc::new(MemoryVfs::new()), options(), identity, &specs).unwrap();
         let keyspace = self.state.schema().table(TABLE).unwrap().keyspace;
         for (number, (stamp, mutation)) in self.written.iter().enumerate().filter(|(_, (stamp, _))| *stamp <= at) {
-            let name = MutationName { origin: NodeId(1), incarnation: 1, sequence: number as u64 + 1 };
+            let name = MutationId { origin: NodeId(1), incarnation: 1, sequence: number as u64 + 1 };
             apply_to(&store, &CheckedRecord::encode(RecordKind::Named(name), keyspace, *stamp, mutation));
         }
         rows_of(&store, TABLE)
@@ -184,7 +184,7 @@ impl Source {
         let keyspace = self.state.schema().keyspace(table.keyspace).unwrap();
         let replicas = self.state.ring().replicas(keyspace, mutation.key.token()).nodes;
         let origin = replicas[random.random_range(0..replicas.len())].node;
-        let name = MutationName { origin, incarnation: 1, sequence: self.written.len() as u64 + 1 };
+        let name = MutationId { origin, incarnation: 1, sequence: self.written.len() as u64 + 1 };
         let record = CheckedRecord::encode(RecordKind::Named(name), keyspace.id, stamp, &mutation);
         let missed = random.random_range(0..2 * replicas.len());
         for (at, replica) in replicas.iter().enumerate() {
@@ -207,26 +207,26 @@ impl Source {
                     panic!("a gap")
                 };
                 let is_last = range.records.is_empty();
-                if is_last && node.told == now {
+                if is_last && node.reported == now {
                     break;
                 }
-                node.piece += 1;
-                node.told = if is_last { now } else { node.told };
-                let head = PieceHead {
+                node.chunk += 1;
+                node.reported = if is_last { now } else { node.reported };
+                let head = LogChunkHead {
                     cluster,
                     node: node.id,
-                    number: node.piece,
+                    number: node.chunk,
                     from: range.from,
                     to: range.to,
-                    told: node.told,
+                    reported: node.reported,
                     made_at: now,
                     records: 0,
                     stamps: None,
                     names: Default::default(),
                     states: Vec::new(),
                 };
-                let piece = Piece::new(head, &range.records, self.state.ring().vnode_bits());
-                self.below.create(&piece.head.key(), piece.encode()).await.unwrap();
+                let chunk = LogChunk::new(head, &range.records, self.state.ring().vnode_bits());
+                self.below.create(&chunk.head.key(), chunk.encode()).await.unwrap();
                 node.position = range.to;
                 node.store.replication_log().set_archived(Some(range.to)).unwrap();
             }
@@ -252,7 +252,7 @@ impl Source {
                 vnode_bits: self.state.ring().vnode_bits(),
                 made_at: Stamp(0),
                 position: snapshot.position,
-                first_piece: node.piece + 1,
+                first_chunk: node.chunk + 1,
                 highest: snapshot.last_stamp().unwrap_or(Stamp(0)),
                 tables: snapshot.tables.clone(),
                 files: snapshot.files.iter().map(|meta| StoredFile { meta: meta.clone(), suffix: None }).collect(),
@@ -276,7 +276,7 @@ impl Source {
             cut: self.cut,
             state: self.state.encode().into(),
             parts: listed,
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             absent: Vec::new(),
         };
         self.below.create(&manifest.key(), manifest.encode()).await.unwrap();

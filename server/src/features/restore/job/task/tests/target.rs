@@ -81,7 +81,7 @@ impl Target {
         let mut table = trefoil_model::Table::clone(source.state.schema().table(TABLE).unwrap());
         table.id = RESTORED;
         let next_column = source.state.schema().next_column(TABLE).unwrap().0;
-        let logs = logs.iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece: *last_piece });
+        let logs = logs.iter().map(|(node, last_chunk)| v1::RestoreLog { node: node.0, last_piece: *last_chunk });
         let record = v1::RestoreRecord { logs: logs.collect(), metadata_chunk, ..v1::RestoreRecord::default() };
         let begun = RestoreBegun {
             restore: RESTORE,
@@ -131,30 +131,30 @@ impl Target {
         let shares = self.nodes[node].shares(bucket);
         let begun = self.nodes[node].begin(&shares, self.order(at), &self.state).await;
         if let Err(error) = begun {
-            let mut told = v1::RestoreShare { error, retry: true, ..v1::RestoreShare::default() };
-            told.set_state(v1::RestoreShareState::Stopped);
-            return told;
+            let mut reported = v1::RestoreShare { error, retry: true, ..v1::RestoreShare::default() };
+            reported.set_state(v1::RestoreShareState::Stopped);
+            return reported;
         }
         let ended = tokio::time::timeout(PATIENCE, async {
             loop {
-                let told = shares.look(RESTORE);
-                if told.state() != v1::RestoreShareState::Running {
-                    return told;
+                let reported = shares.look(RESTORE);
+                if reported.state() != v1::RestoreShareState::Running {
+                    return reported;
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
         });
-        let told = ended.await.unwrap();
+        let reported = ended.await.unwrap();
         tokio::task::spawn_blocking(move || shares.stop()).await.unwrap();
-        told
+        reported
     }
 
     /// Lets all nodes load theirs.
     pub async fn load_all(&self, bucket: Arc<dyn ObjectStore>, at: Stamp) {
         for node in 0..self.nodes.len() {
-            let told = self.load(node, bucket.clone(), at).await;
-            assert_eq!(told.state(), v1::RestoreShareState::Done, "{told:?}");
-            assert_eq!(told.steps, told.steps_done);
+            let reported = self.load(node, bucket.clone(), at).await;
+            assert_eq!(reported.state(), v1::RestoreShareState::Done, "{reported:?}");
+            assert_eq!(reported.steps, reported.steps_done);
         }
     }
 

@@ -11,18 +11,18 @@ use crate::Result;
 
 /// The result of a point lookup: the content of one partition within one slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Glance<R> {
+pub enum PointLookup<R> {
     /// The source holds nothing of the partition.
     Absent,
     /// At most one row, and no range deletion.
-    Lone(Lone<R>),
+    SingleRow(SingleRow<R>),
     /// More than one row, or a range deletion.
     More,
 }
 
 /// A partition with at most one row and no range deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lone<R> {
+pub struct SingleRow<R> {
     /// The partition's deletion.
     pub deletion: Option<Deletion>,
     /// Its static row.
@@ -31,45 +31,45 @@ pub struct Lone<R> {
     pub row: Option<(ClusteringKey, R)>,
 }
 
-impl<R> Glance<R> {
-    /// The partition's deletion, if the result is `Lone` and has one.
+impl<R> PointLookup<R> {
+    /// The partition's deletion, if the result is `SingleRow` and has one.
     pub fn deletion(&self) -> Option<Deletion> {
         match self {
-            Glance::Lone(lone) => lone.deletion,
-            Glance::Absent | Glance::More => None,
+            PointLookup::SingleRow(single) => single.deletion,
+            PointLookup::Absent | PointLookup::More => None,
         }
     }
 
     /// How many rows it holds.
     pub fn rows(&self) -> u64 {
         match self {
-            Glance::Lone(lone) => u64::from(lone.row.is_some()),
-            Glance::Absent | Glance::More => 0,
+            PointLookup::SingleRow(single) => u64::from(single.row.is_some()),
+            PointLookup::Absent | PointLookup::More => 0,
         }
     }
 }
 
-impl<R: Reconcile> Glance<R> {
+impl<R: Reconcile> PointLookup<R> {
     /// Merges the results of two sources.
     pub fn merge(self, other: Self) -> Result<Self> {
         match (self, other) {
-            (Glance::Absent, glance) | (glance, Glance::Absent) => Ok(glance),
-            (Glance::Lone(lone), Glance::Lone(other)) => lone.merge(other),
-            (Glance::More, _) | (_, Glance::More) => Ok(Glance::More),
+            (PointLookup::Absent, lookup) | (lookup, PointLookup::Absent) => Ok(lookup),
+            (PointLookup::SingleRow(single), PointLookup::SingleRow(other)) => single.merge(other),
+            (PointLookup::More, _) | (_, PointLookup::More) => Ok(PointLookup::More),
         }
     }
 }
 
-impl<R: Reconcile> Lone<R> {
-    fn merge(self, other: Self) -> Result<Glance<R>> {
+impl<R: Reconcile> SingleRow<R> {
+    fn merge(self, other: Self) -> Result<PointLookup<R>> {
         let row = match (self.row, other.row) {
-            (Some((key, _)), Some((other, _))) if key != other => return Ok(Glance::More),
+            (Some((key, _)), Some((other, _))) if key != other => return Ok(PointLookup::More),
             (Some((key, row)), Some((_, other))) => Some((key, row.merge(other)?)),
             (row, other) => row.or(other),
         };
         let deletion = merge_deletions(self.deletion, other.deletion);
         let static_row = merge_options(self.static_row, other.static_row)?;
-        Lone { deletion, static_row, row }.shadowed().map(Glance::Lone)
+        SingleRow { deletion, static_row, row }.shadowed().map(PointLookup::SingleRow)
     }
 
     /// Removes the data that the partition's deletion covers.
@@ -80,7 +80,7 @@ impl<R: Reconcile> Lone<R> {
             Some((key, row)) => row.under(deletion)?.map(|row| (key, row)),
             None => None,
         };
-        Ok(Lone { deletion: self.deletion, static_row, row })
+        Ok(SingleRow { deletion: self.deletion, static_row, row })
     }
 
     /// Whether it holds no deletion, no static row and no row.

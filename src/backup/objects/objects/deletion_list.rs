@@ -26,7 +26,7 @@ use crate::objects::layout;
 
 /// A list of objects that a prune has marked for deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condemned {
+pub struct DeletionList {
     /// The cluster.
     pub cluster: Uuid,
     /// The prune run that published the list.
@@ -62,10 +62,10 @@ pub struct Hold {
     pub until: Stamp,
 }
 
-impl Condemned {
+impl DeletionList {
     /// The object's key.
     pub fn key(&self) -> String {
-        layout::condemned(self.prune)
+        layout::deletion_list(self.prune)
     }
 
     /// Encodes the list as an object.
@@ -76,12 +76,12 @@ impl Condemned {
         for key in &self.keys {
             put_bytes(&mut out, key.as_bytes());
         }
-        seal(Kind::Condemned, self.cluster, &out, &[])
+        seal(Kind::DeletionList, self.cluster, &out, &[])
     }
 
-    /// Reads what [`Condemned::encode`] wrote, from the object at `key`.
-    pub fn decode(key: &str, bytes: &Bytes) -> Result<Condemned> {
-        let (cluster, mut reader) = open_bare(Kind::Condemned, key, bytes)?;
+    /// Reads what [`DeletionList::encode`] wrote, from the object at `key`.
+    pub fn decode(key: &str, bytes: &Bytes) -> Result<DeletionList> {
+        let (cluster, mut reader) = open_bare(Kind::DeletionList, key, bytes)?;
         let prune = Uuid::from_bytes(reader.array()?);
         let published_at = Stamp(reader.i64()?);
 
@@ -89,17 +89,21 @@ impl Condemned {
         for _ in 0..reader.count(2)? {
             let text = reader.text()?;
             if layout::Key::parse(&text).is_none() || keys.last().is_some_and(|last| *last >= text) {
-                return Err(damaged(Kind::Condemned, key, &format!("{text:?} is not a valid key, or is out of order")));
+                return Err(damaged(
+                    Kind::DeletionList,
+                    key,
+                    &format!("{text:?} is not a valid key, or is out of order"),
+                ));
             }
             keys.insert(text);
         }
         reader.end()?;
 
-        let condemned = Condemned { cluster, prune, published_at, keys };
-        if key != condemned.key() {
-            return Err(damaged(Kind::Condemned, key, "the content does not match the key"));
+        let deletion_list = DeletionList { cluster, prune, published_at, keys };
+        if key != deletion_list.key() {
+            return Err(damaged(Kind::DeletionList, key, "the content does not match the key"));
         }
-        Ok(condemned)
+        Ok(deletion_list)
     }
 }
 

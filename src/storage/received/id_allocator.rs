@@ -13,19 +13,19 @@
 use std::collections::HashMap;
 
 use trefoil_model::catch_up::AHEAD_MAX_US;
-use trefoil_model::{Error, KeyspaceId, MutationName, NodeId, Result, Stamp, Vnode};
+use trefoil_model::{Error, KeyspaceId, MutationId, NodeId, Result, Stamp, Vnode};
 
 /// How far ahead of the clock a new persisted clock bound is set, in microseconds. A larger step means fewer disk
 /// writes. A smaller one shortens the wait of a node that restarts right after a crash, until its wall clock reaches
 /// the old bound.
-pub const CEILING_STEP_US: i64 = 2_000_000;
+pub const CLOCK_BOUND_STEP_US: i64 = 2_000_000;
 
 /// The largest step of the clock bound, in microseconds. The step grows toward it on a slow disk.
-pub const CEILING_STEP_US_MAX: i64 = 10_000_000;
+pub const CLOCK_BOUND_STEP_US_MAX: i64 = 10_000_000;
 
 /// A new clock bound is ahead of the clock by at least this multiple of the time that persisting one takes. Half of the
 /// step is left when the next write begins, and one sync may take several times as long as another.
-const CEILING_WRITES_AHEAD: i64 = 8;
+const CLOCK_BOUND_WRITES_AHEAD: i64 = 8;
 
 /// How far a node's closed timestamp trails its clock, in microseconds. This is longer than a mutation stays in flight.
 pub const CLOSED_BEHIND_US: i64 = 60_000_000;
@@ -36,7 +36,7 @@ pub struct HybridClock {
     /// The highest timestamp issued or observed.
     last: Stamp,
     /// The persisted clock bound. Timestamps up to this one may be issued.
-    ceiling: Stamp,
+    clock_bound: Stamp,
     /// How far ahead of the clock the next bound is set, in microseconds.
     step_us: i64,
     /// See [`CLOSED_BEHIND_US`].
@@ -64,9 +64,9 @@ pub struct ClockAhead(pub i64);
 impl HybridClock {
     /// Creates the clock of a new incarnation. It starts above both `ceiling`, the clock bound found on disk
     /// (`Stamp(0)` if none was ever written), and `seen`, the highest timestamp in the node's data.
-    pub fn new(ceiling: Stamp, seen: Stamp) -> HybridClock {
-        let (last, step_us) = (ceiling.max(seen), CEILING_STEP_US);
-        HybridClock { last, ceiling, step_us, closed_behind_us: CLOSED_BEHIND_US }
+    pub fn new(clock_bound: Stamp, seen: Stamp) -> HybridClock {
+        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);
+        HybridClock { last, clock_bound, step_us, closed_behind_us: CLOSED_BEHIND_US }
     }
 
     /// Sets how far the closed timestamp trails the clock, in microseconds.
@@ -81,7 +81,7 @@ impl HybridClock {
         if ahead > AHEAD_MAX_US || stamp <= self.last {
             return Tick::Ahead(ahead);
         }
-        if stamp > self.ceiling {
+        if stamp > self.clock_bound {
             return Tick::Raise(Stamp(stamp.0.saturating_add(self.step_us)));
         }
 
@@ -102,21 +102,21 @@ impl HybridClock {
 
     /// Returns a new clock bound to persist if the current one is less than half a step away. Persisting it early means
     /// that [`HybridClock::next`] need not ask for it.
-    pub fn wants_ceiling(&self, wall_us: i64) -> Option<Stamp> {
+    pub fn wants_clock_bound(&self, wall_us: i64) -> Option<Stamp> {
         let now = wall_us.max(self.last.0);
-        (self.ceiling.0.saturating_sub(now) < self.step_us / 2).then(|| Stamp(now.saturating_add(self.step_us)))
+        (self.clock_bound.0.saturating_sub(now) < self.step_us / 2).then(|| Stamp(now.saturating_add(self.step_us)))
     }
 
     /// Records that this clock bound is durable. A bound below the current one is ignored.
-    pub fn raised(&mut self, ceiling: Stamp) {
-        self.ceiling = self.ceiling.max(ceiling);
+    pub fn raised(&mut self, clock_bound: Stamp) {
+        self.clock_bound = self.clock_bound.max(clock_bound);
     }
 
     /// Records how long persisting a clock bound took, in microseconds. A slow write increases the step, which
     /// afterwards shrinks gradually.
-    pub fn ceiling_took(&mut self, took_us: u64) {
-        let ahead = i64::try_from(took_us).unwrap_or(i64::MAX).saturating_mul(CEILING_WRITES_AHEAD);
-        self.step_us = ahead.max(self.step_us / 8 * 7).clamp(CEILING_STEP_US, CEILING_STEP_US_MAX);
+    pub fn clock_bound_took(&mut self, took_us: u64) {
+        let ahead = i64::try_from(took_us).unwrap_or(i64::MAX).saturating_mul(CLOCK_BOUND_WRITES_AHEAD);
+        self.step_us = ahead.max(self.step_us / 8 * 7).clamp(CLOCK_BOUND_STEP_US, CLOCK_BOUND_STEP_US_MAX);
     }
 
     /// The highest closed timestamp that the node may publish, [`CLOSED_BEHIND_US`] behind the clock. It never exceeds
@@ -124,7 +124,7 @@ impl HybridClock {
     ///
     /// The closed timestamp also binds the node's own mutation IDs, so all timestamps issued from here on are above it.
     pub fn closable(&mut self, wall_us: i64) -> Stamp {
-        let now = wall_us.max(self.last.0).min(self.ceiling.0);
+        let now = wall_us.max(self.last.0).min(self.clock_bound.0);
         let closable = Stamp(now.saturating_sub(self.closed_behind_us));
         self.last = self.last.max(closable);
         closable
@@ -133,7 +133,7 @@ impl HybridClock {
     /// An upper bound on the closed timestamps of earlier incarnations, derived from the clock bound found on disk. A
     /// new incarnation honors it from the start.
     pub fn closed_at_start(&self) -> Stamp {
-        Stamp(self.ceiling.0.saturating_sub(self.closed_behind_us))
+        Stamp(self.clock_bound.0.saturating_sub(self.closed_behind_us))
     }
 
     /// The highest timestamp issued or observed.
@@ -142,35 +142,35 @@ impl HybridClock {
     }
 
     /// The highest persisted clock bound.
-    pub fn ceiling(&self) -> Stamp {
-        self.ceiling
+    pub fn clock_bound(&self) -> Stamp {
+        self.clock_bound
     }
 }
 
 /// Assigns the mutation IDs of one incarnation.
 #[derive(Debug, Clone)]
-pub struct Namer {
+pub struct MutationIdAllocator {
     origin: NodeId,
     incarnation: u64,
     /// The last sequence number assigned in each keyspace vnode.
     last: HashMap<(KeyspaceId, Vnode), u64>,
 }
 
-impl Namer {
+impl MutationIdAllocator {
     /// Creates the allocator for the incarnation of `origin` whose first timestamp was `start`. That timestamp must be
     /// durable before the first ID is assigned. Fails if it is before 1970, because incarnations are unsigned.
-    pub fn new(origin: NodeId, start: Stamp) -> Result<Namer> {
+    pub fn new(origin: NodeId, start: Stamp) -> Result<MutationIdAllocator> {
         let incarnation = u64::try_from(start.0)
             .map_err(|_| Error::invalid("clock", format!("{} µs is before 1970; set the system clock", start.0)))?;
-        Ok(Namer { origin, incarnation, last: HashMap::new() })
+        Ok(MutationIdAllocator { origin, incarnation, last: HashMap::new() })
     }
 
     /// Assigns the next mutation ID in this keyspace vnode. The caller must take it together with its HLC timestamp, so
     /// that both increase in the same order.
-    pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationName {
+    pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationId {
         let last = self.last.entry((keyspace, vnode)).or_insert(0);
         *last += 1;
-        MutationName { origin: self.origin, incarnation: self.incarnation, sequence: *last }
+        MutationId { origin: self.origin, incarnation: self.incarnation, sequence: *last }
     }
 
     /// The last sequence number assigned in this keyspace vnode, or 0 if there is none.
@@ -184,7 +184,7 @@ impl Namer {
         if !self.last.keys().any(|slice| has_left(*slice)) {
             return None;
         }
-        *self = Namer::new(self.origin, now).ok()?;
+        *self = MutationIdAllocator::new(self.origin, now).ok()?;
         Some(self.incarnation)
     }
 

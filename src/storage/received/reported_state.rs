@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use trefoil_model::codec::varint::{Reader, put_varint, put_zigzag};
-use trefoil_model::{MutationName, NodeId, Result, Stamp};
+use trefoil_model::{MutationId, NodeId, Result, Stamp};
 
 use super::ReceivedSet;
 
@@ -33,7 +33,7 @@ const RANGE_MARK: u32 = 0;
 /// The incarnation watermark of each origin. Every earlier incarnation is *settled*: each of its mutations is on all
 /// replicas, or void.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Floors {
+pub struct IncarnationWatermarks {
     /// The individual watermarks. None of these origins is in `retired`.
     each: BTreeMap<NodeId, u64>,
     /// The origins whose incarnations are all settled, as ascending ranges that do not touch.
@@ -43,7 +43,7 @@ pub struct Floors {
 /// An inclusive range of node IDs.
 pub(crate) type Origins = (u32, u32);
 
-impl Floors {
+impl IncarnationWatermarks {
     /// The incarnation watermark of an origin, or 0 if none of its incarnations is settled.
     pub fn of(&self, origin: NodeId) -> u64 {
         if self.has_retired((origin.0, origin.0)) { u64::MAX } else { self.each.get(&origin).copied().unwrap_or(0) }
@@ -55,7 +55,7 @@ impl Floors {
     }
 
     /// The origins whose watermark is higher here than in `other`, each with the higher watermark.
-    pub fn higher_than(&self, other: &Floors) -> impl Iterator<Item = (NodeId, u64)> {
+    pub fn higher_than(&self, other: &IncarnationWatermarks) -> impl Iterator<Item = (NodeId, u64)> {
         let ranges = self.retired.iter().filter(|origins| !other.has_retired(**origins));
         let retired = ranges.flat_map(|(first, last)| *first..=*last).map(|origin| (NodeId(origin), u64::MAX));
         self.by_origin().chain(retired).filter(|(origin, below)| other.of(*origin) < *below)
@@ -104,7 +104,7 @@ impl Floors {
     }
 
     /// Raises every watermark to at least that of `other`.
-    pub fn join(&mut self, other: &Floors) {
+    pub fn join(&mut self, other: &IncarnationWatermarks) {
         for origins in &other.retired {
             if !self.has_retired(*origins) {
                 self.retire(*origins);
@@ -116,7 +116,7 @@ impl Floors {
     }
 
     /// Whether every watermark is at least as high as that of `other`.
-    pub fn covers(&self, other: &Floors) -> bool {
+    pub fn covers(&self, other: &IncarnationWatermarks) -> bool {
         other.each.iter().all(|(origin, below)| self.of(*origin) >= *below)
             && other.retired.iter().all(|origins| self.has_retired(*origins))
     }
@@ -146,22 +146,22 @@ impl Floors {
         }
     }
 
-    /// Decodes the output of [`Floors::encode`].
-    pub fn decode(reader: &mut Reader) -> Result<Floors> {
-        let mut floors = Floors::default();
+    /// Decodes the output of [`IncarnationWatermarks::encode`].
+    pub fn decode(reader: &mut Reader) -> Result<IncarnationWatermarks> {
+        let mut watermarks = IncarnationWatermarks::default();
         for _ in 0..reader.count(FLOOR_BYTES)? {
             let origin = NodeId(reader.u32()?);
             let is_valid = if origin.0 == RANGE_MARK {
                 let first = reader.u32()?;
                 let last = reader.u32()?;
-                let is_apart = floors.retired.last().is_none_or(|(_, end)| end.saturating_add(1) < first);
-                floors.retired.push((first, last));
-                is_apart && floors.each.is_empty() && (1..=last).contains(&first)
+                let is_apart = watermarks.retired.last().is_none_or(|(_, end)| end.saturating_add(1) < first);
+                watermarks.retired.push((first, last));
+                is_apart && watermarks.each.is_empty() && (1..=last).contains(&first)
             } else {
                 let below = reader.u64()?;
-                let is_next = floors.each.keys().next_back() < Some(&origin);
-                let is_new = below > floors.of(origin);
-                floors.each.insert(origin, below);
+                let is_next = watermarks.each.keys().next_back() < Some(&origin);
+                let is_new = below > watermarks.of(origin);
+                watermarks.each.insert(origin, below);
                 is_next && is_new
             };
 
@@ -170,24 +170,24 @@ impl Floors {
             }
         }
 
-        Ok(floors)
+        Ok(watermarks)
     }
 }
 
 /// A replica's state for one keyspace vnode, as it is reported: its received set and its incarnation watermarks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Told {
-    floors: Floors,
+pub struct ReportedState {
+    watermarks: IncarnationWatermarks,
     set: ReceivedSet,
 }
 
-trefoil_model::wire_as!(Told, |told, out| told.encode(out), |reader| Told::decode(reader));
+trefoil_model::wire_as!(ReportedState, |reported, out| reported.encode(out), |reader| ReportedState::decode(reader));
 
-impl Told {
+impl ReportedState {
     /// Combines a set with watermarks, removing the settled incarnations from the set.
-    pub fn new(mut set: ReceivedSet, floors: Floors) -> Told {
-        floors.settle(&mut set);
-        Told { floors, set }
+    pub fn new(mut set: ReceivedSet, watermarks: IncarnationWatermarks) -> ReportedState {
+        watermarks.settle(&mut set);
+        ReportedState { watermarks, set }
     }
 
     /// The mutation IDs that are listed explicitly.
@@ -196,56 +196,56 @@ impl Told {
     }
 
     /// The incarnation watermarks. Mutation IDs below them are settled, and therefore not listed.
-    pub fn floors(&self) -> &Floors {
-        &self.floors
+    pub fn watermarks(&self) -> &IncarnationWatermarks {
+        &self.watermarks
     }
 
     /// Whether the mutation ID is listed. A settled ID never is, regardless of whether it was received or is void.
-    pub fn lists(&self, name: MutationName) -> bool {
+    pub fn lists(&self, name: MutationId) -> bool {
         self.set.contains(name)
     }
 
     /// Whether every mutation ID that `other` has is listed or settled here.
-    pub fn covers(&self, other: &Told) -> bool {
-        self.floors.covers(&other.floors) && self.set.covers(&other.above(&self.floors))
+    pub fn covers(&self, other: &ReportedState) -> bool {
+        self.watermarks.covers(&other.watermarks) && self.set.covers(&other.above(&self.watermarks))
     }
 
     /// The mutation IDs that `other` lists, and that are neither listed nor settled here.
-    pub fn lacks(&self, other: &Told) -> ReceivedSet {
-        other.above(&self.floors).difference(&self.set)
+    pub fn lacks(&self, other: &ReportedState) -> ReceivedSet {
+        other.above(&self.watermarks).difference(&self.set)
     }
 
     /// Adds the mutation IDs and watermarks of `other`.
-    pub fn join(&mut self, other: &Told) {
-        self.floors.join(&other.floors);
+    pub fn join(&mut self, other: &ReportedState) {
+        self.watermarks.join(&other.watermarks);
         self.set.union(&other.set);
-        *self = Told::new(std::mem::take(&mut self.set), std::mem::take(&mut self.floors));
+        *self = ReportedState::new(std::mem::take(&mut self.set), std::mem::take(&mut self.watermarks));
     }
 
     /// The listed mutation IDs that `floors` does not settle.
-    pub fn above(&self, floors: &Floors) -> Cow<'_, ReceivedSet> {
-        if self.floors.covers(floors) {
+    pub fn above(&self, watermarks: &IncarnationWatermarks) -> Cow<'_, ReceivedSet> {
+        if self.watermarks.covers(watermarks) {
             return Cow::Borrowed(&self.set);
         }
         let mut set = self.set.clone();
-        floors.settle(&mut set);
+        watermarks.settle(&mut set);
         Cow::Owned(set)
     }
 
     /// Appends the encoding (docs/formats.md, "told").
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.floors.encode(out);
+        self.watermarks.encode(out);
         self.set.encode(out);
     }
 
-    /// Decodes the output of [`Told::encode`].
-    pub fn decode(reader: &mut Reader) -> Result<Told> {
-        let floors = Floors::decode(reader)?;
+    /// Decodes the output of [`ReportedState::encode`].
+    pub fn decode(reader: &mut Reader) -> Result<ReportedState> {
+        let watermarks = IncarnationWatermarks::decode(reader)?;
         let set = ReceivedSet::decode(reader)?;
-        if set.runs().any(|(origin, incarnation, _)| incarnation < floors.of(origin)) {
+        if set.runs().any(|(origin, incarnation, _)| incarnation < watermarks.of(origin)) {
             return Err(reader.corrupt("a run is below its origin's incarnation watermark").into());
         }
-        Ok(Told { floors, set })
+        Ok(ReportedState { watermarks, set })
     }
 }
 
@@ -256,18 +256,18 @@ pub struct Reconciled {
     /// The reconciled watermark: every mutation at or below this HLC timestamp is on all replicas, or void.
     pub through: Stamp,
     /// The watermarks of the incarnations that lie entirely below `through`, and that the set need not list.
-    pub floors: Floors,
+    pub watermarks: IncarnationWatermarks,
 }
 
 impl Reconciled {
     /// Appends the encoding (docs/formats.md, "told").
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_zigzag(out, self.through.0);
-        self.floors.encode(out);
+        self.watermarks.encode(out);
     }
 
     /// Decodes the output of [`Reconciled::encode`].
     pub fn decode(reader: &mut Reader) -> Result<Reconciled> {
-        Ok(Reconciled { through: Stamp(reader.zigzag()?), floors: Floors::decode(reader)? })
+        Ok(Reconciled { through: Stamp(reader.zigzag()?), watermarks: IncarnationWatermarks::decode(reader)? })
     }
 }

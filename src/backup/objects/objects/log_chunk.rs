@@ -55,7 +55,7 @@ const STATE_LEAST_BYTES: usize = 9;
 
 /// The header of a log chunk: everything except its records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PieceHead {
+pub struct LogChunkHead {
     /// The cluster.
     pub cluster: Uuid,
     /// The node whose log the chunk belongs to.
@@ -69,7 +69,7 @@ pub struct PieceHead {
     /// The closed timestamp. Every record with an HLC timestamp at or before it that the node will ever have is in this
     /// chunk, in an earlier one, or in files that existed before it. The exceptions are mutations that another replica
     /// has already reported, and writes for which this node's acknowledgement never counted.
-    pub told: Stamp,
+    pub reported: Stamp,
     /// When the chunk was made, by the node's clock.
     pub made_at: Stamp,
     /// The number of records.
@@ -94,25 +94,25 @@ pub struct StateAt {
 
 /// A log chunk with its records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
+pub struct LogChunk {
     /// The header.
-    pub head: PieceHead,
+    pub head: LogChunkHead,
     version: u32,
     body: Bytes,
 }
 
-impl PieceHead {
+impl LogChunkHead {
     /// The object's key.
     pub fn key(&self) -> String {
-        layout::piece(self.node, self.number)
+        layout::chunk(self.node, self.number)
     }
 
     /// Reads the head of the object at `key` from its first `bytes`. If these are too few, the inner error is the
     /// number of bytes needed.
-    pub fn read(key: &str, bytes: &Bytes) -> Result<Result<PieceHead, u64>> {
-        match read_head(Kind::Piece, key, bytes)? {
+    pub fn read(key: &str, bytes: &Bytes) -> Result<Result<LogChunkHead, u64>> {
+        match read_head(Kind::LogChunk, key, bytes)? {
             HeadRead::Needs(bytes) => Ok(Err(bytes)),
-            HeadRead::Whole(head) => PieceHead::decode(key, head).map(Ok),
+            HeadRead::Whole(head) => LogChunkHead::decode(key, head).map(Ok),
         }
     }
 
@@ -121,7 +121,7 @@ impl PieceHead {
         out.extend(self.number.to_le_bytes());
         self.from.put(&mut out);
         self.to.put(&mut out);
-        out.extend(self.told.0.to_le_bytes());
+        out.extend(self.reported.0.to_le_bytes());
         out.extend(self.made_at.0.to_le_bytes());
         put_varint(&mut out, self.records);
         if let Some((lowest, highest)) = self.stamps {
@@ -143,16 +143,16 @@ impl PieceHead {
         out
     }
 
-    fn decode(key: &str, Head { cluster, version, bytes, .. }: Head) -> Result<PieceHead> {
-        let mut reader = Reader::new(Kind::Piece.name(), bytes);
+    fn decode(key: &str, Head { cluster, version, bytes, .. }: Head) -> Result<LogChunkHead> {
+        let mut reader = Reader::new(Kind::LogChunk.name(), bytes);
         let reader = &mut reader;
-        let mut found = PieceHead {
+        let mut found = LogChunkHead {
             cluster,
             node: NodeId(reader.u32()?),
             number: reader.u64()?,
             from: Position::read(reader)?,
             to: Position::read(reader)?,
-            told: Stamp(reader.i64()?),
+            reported: Stamp(reader.i64()?),
             made_at: Stamp(reader.i64()?),
             records: reader.varint()?,
             stamps: None,
@@ -176,19 +176,19 @@ impl PieceHead {
         reader.end()?;
 
         if key != found.key() {
-            return Err(damaged(Kind::Piece, key, "the content does not match the key"));
+            return Err(damaged(Kind::LogChunk, key, "the content does not match the key"));
         }
         if found.from > found.to || found.stamps.is_some_and(|(lowest, highest)| lowest > highest) {
-            return Err(damaged(Kind::Piece, key, "the end position is before the start position"));
+            return Err(damaged(Kind::LogChunk, key, "the end position is before the start position"));
         }
         Ok(found)
     }
 }
 
-impl Piece {
+impl LogChunk {
     /// Creates a chunk of these records. The record count, timestamp bounds and mutation IDs in `head` are replaced by
     /// those of the records.
-    pub fn new(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
+    pub fn new(head: LogChunkHead, records: &[Logged], vnode_bits: VnodeBits) -> LogChunk {
         let mut names = Gathered::default();
         // Reserve the full size, because growing would copy megabytes. The room that compression leaves unused is never
         // touched.
@@ -224,37 +224,41 @@ impl Piece {
         let stamps = || records.iter().map(|logged| logged.record.stamp());
         let stamps = stamps().min().zip(stamps().max());
         let names = names.in_order().into_iter().map(|(slice, set)| (*slice, set.clone())).collect();
-        Piece { head: PieceHead { records: records.len() as u64, stamps, names, ..head }, version, body: body.into() }
+        LogChunk {
+            head: LogChunkHead { records: records.len() as u64, stamps, names, ..head },
+            version,
+            body: body.into(),
+        }
     }
 
     /// Stands in for a chunk whose records are damaged.
-    pub fn without_records(head: PieceHead) -> Piece {
-        Piece { head: PieceHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
+    pub fn without_records(head: LogChunkHead) -> LogChunk {
+        LogChunk { head: LogChunkHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
     }
 
-    /// Adds a checkpoint to the result of [`Piece::new`].
+    /// Adds a checkpoint to the result of [`LogChunk::new`].
     #[must_use]
-    pub fn with_checkpoint(self, checkpoint: &BatchCheckpoint) -> Piece {
+    pub fn with_checkpoint(self, checkpoint: &BatchCheckpoint) -> LogChunk {
         assert!(self.version >= WITH_ENDS && !self.has_checkpoint(), "only a new chunk takes a checkpoint");
         let blocks_at = if self.version >= WITH_ZSTD { NO_CHECKPOINT.len() } else { 0 };
 
         let mut body = Vec::new();
         put_bytes(&mut body, &checkpoint.encode());
         body.extend_from_slice(&self.body[blocks_at..]);
-        Piece { head: self.head, version: self.version.max(WITH_CHECKPOINT), body: body.into() }
+        LogChunk { head: self.head, version: self.version.max(WITH_CHECKPOINT), body: body.into() }
     }
 
     /// Stores the states as deltas, if they are large. Each holds the whole schema, so a script that creates many
     /// tables would otherwise fill the bucket with the square of their number. Needs cluster level 7.
     #[must_use]
-    pub fn with_state_deltas(self) -> Piece {
+    pub fn with_state_deltas(self) -> LogChunk {
         let state_bytes: usize = self.head.states.iter().map(|known| known.state.len()).sum();
         if self.version < WITH_ENDS || !DELTA_STATES_BYTES.contains(&state_bytes) {
             return self;
         }
 
         let body = if self.version == WITH_ENDS { [NO_CHECKPOINT, &self.body[..]].concat().into() } else { self.body };
-        Piece { head: self.head, version: WITH_DELTAS, body }
+        LogChunk { head: self.head, version: WITH_DELTAS, body }
     }
 
     fn has_checkpoint(&self) -> bool {
@@ -266,7 +270,7 @@ impl Piece {
         if !self.has_checkpoint() {
             return Ok(None);
         }
-        BatchCheckpoint::decode(Reader::new(Kind::Piece.name(), self.body.clone()).bytes()?).map(Some)
+        BatchCheckpoint::decode(Reader::new(Kind::LogChunk.name(), self.body.clone()).bytes()?).map(Some)
     }
 
     /// Encodes the chunk as an object.
@@ -277,13 +281,13 @@ impl Piece {
     /// Like `encode`, but also returns the length and hash that a manifest lists.
     pub fn encode_listed(&self) -> (Bytes, Listed) {
         let version = self.version.max(WITH_ENDS);
-        seal_listed(Kind::Piece, version, self.head.cluster, &self.head.encode(version), &self.body)
+        seal_listed(Kind::LogChunk, version, self.head.cluster, &self.head.encode(version), &self.body)
     }
 
-    /// Reads what [`Piece::encode`] wrote, from the object at `key`.
-    pub fn decode(key: &str, bytes: &Bytes) -> Result<Piece> {
-        let (head, body) = open(Kind::Piece, key, bytes)?;
-        Ok(Piece { version: head.version, head: PieceHead::decode(key, head)?, body })
+    /// Reads what [`LogChunk::encode`] wrote, from the object at `key`.
+    pub fn decode(key: &str, bytes: &Bytes) -> Result<LogChunk> {
+        let (head, body) = open(Kind::LogChunk, key, bytes)?;
+        Ok(LogChunk { version: head.version, head: LogChunkHead::decode(key, head)?, body })
     }
 
     /// The stored size of its records, in bytes.
@@ -295,7 +299,7 @@ impl Piece {
     /// of the chunk, which is never too early.
     pub fn for_each(&self, mut take: impl FnMut(Logged) -> Result<()>) -> Result<()> {
         let key = self.head.key();
-        let mut reader = Reader::new(Kind::Piece.name(), self.body.clone());
+        let mut reader = Reader::new(Kind::LogChunk.name(), self.body.clone());
         let mut count = 0;
         let mut last = self.head.from;
         let has_ends = self.version >= WITH_ENDS;
@@ -305,12 +309,12 @@ impl Piece {
 
         while reader.remaining() > 0 {
             let block = read_block(reader.bytes()?, BLOCK_BYTES_MAX)?;
-            let mut records = Reader::new(Kind::Piece.name(), block);
+            let mut records = Reader::new(Kind::LogChunk.name(), block);
             while records.remaining() > 0 {
                 count += 1;
                 let end = if has_ends { Position::read(&mut records)? } else { self.head.to };
                 if has_ends && (end <= last || end > self.head.to) {
-                    return Err(damaged(Kind::Piece, &key, "records are out of order or outside the chunk's range"));
+                    return Err(damaged(Kind::LogChunk, &key, "records are out of order or outside the chunk's range"));
                 }
                 last = end;
                 take(Logged { end, record: CheckedRecord::trusted(records.bytes()?)? })?;
@@ -319,7 +323,7 @@ impl Piece {
 
         if count != self.head.records {
             return Err(damaged(
-                Kind::Piece,
+                Kind::LogChunk,
                 &key,
                 &format!("record count is {count}, but the header says {}", self.head.records),
             ));
