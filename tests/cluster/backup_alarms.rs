@@ -1,7 +1,7 @@
 //! Backups and restores that are stalled or unusable say so.
 
+use trefoil_backup::objects::formats::maintenance::{seal, unseal};
 use trefoil_backup::objects::layout::part;
-use trefoil_backup::objects::objects::maintenance::{seal, unseal};
 use trefoil_client::SnapshotOf;
 use trefoil_model::NodeId;
 use trefoil_proto::v1::Consistency::Quorum;

@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::formats::log_summary::LogSummary;
 use trefoil_meta::metadata::Level;
 use trefoil_proto::v1::RestoreRequest;
 use trefoil_proto::v1::restore_request::When;

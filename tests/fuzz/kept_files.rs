@@ -1,7 +1,7 @@
 //! The decoders of log summaries and maintenance records, and of a replica's record of changed rows.
 
-use trefoil_backup::objects::objects::log_summary::{LogSummary, SummaryKey};
-use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
+use trefoil_backup::objects::formats::log_summary::{LogSummary, SummaryKey};
+use trefoil_backup::objects::formats::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use trefoil_backup::objects::writer::WriterRecord;
 use trefoil_model::codec::frame::put_frame;
 use trefoil_model::codec::sha256::Sha256;

@@ -126,13 +126,13 @@ pub const TARGETS: &[Decoder] = &[
     ("manifest_edit", &["src/storage/store/manifest/change.rs"], manifest_edit),
     ("snapshot", &["src/storage/snapshot/manifest.rs", "src/storage/snapshot/directory.rs"], snapshot),
     ("backup_object", &[
-        "src/backup/objects/objects/object.rs", "src/backup/objects/objects/part.rs",
-        "src/backup/objects/objects/sections.rs", "src/backup/objects/objects/sharing.rs",
-        "src/backup/objects/objects/log_chunk.rs", "src/backup/objects/objects/batch_checkpoint.rs",
-        "src/backup/objects/objects/manifest.rs", "src/backup/objects/objects/index.rs",
-        "src/backup/objects/objects/intent.rs", "src/backup/objects/objects/deletion_list.rs",
-        "src/backup/objects/objects/origin.rs", "src/backup/objects/layout.rs",
-        "src/backup/objects/objects/maintenance.rs", "src/backup/objects/writer.rs",
+        "src/backup/objects/formats/object.rs", "src/backup/objects/formats/part.rs",
+        "src/backup/objects/formats/sections.rs", "src/backup/objects/formats/sharing.rs",
+        "src/backup/objects/formats/log_chunk.rs", "src/backup/objects/formats/batch_checkpoint.rs",
+        "src/backup/objects/formats/manifest.rs", "src/backup/objects/formats/index.rs",
+        "src/backup/objects/formats/intent.rs", "src/backup/objects/formats/deletion_list.rs",
+        "src/backup/objects/formats/origin.rs", "src/backup/objects/layout.rs",
+        "src/backup/objects/formats/maintenance.rs", "src/backup/objects/writer.rs",
         "src/s3/repository/buckets/list.rs",
     ], backup_object),
     ("received_set", &["src/storage/received/mod.rs"], received_set),
@@ -150,7 +150,7 @@ pub const TARGETS: &[Decoder] = &[
         "src/storage/store/changed_rows/key_file.rs", "src/storage/store/changed_rows/proofs.rs",
     ], changed_rows),
     ("drill_ledger", &["src/backup/drill/ledger.rs"], drill_ledger),
-    ("log_summary", &["src/backup/objects/objects/log_summary.rs"], log_summary),
+    ("log_summary", &["src/backup/objects/formats/log_summary.rs"], log_summary),
     ("change_cursor", &["src/cluster/feed/cursor.rs"], change_cursor),
     ("change_pull", &["src/cluster/feed/pull.rs", "src/model/change_log.rs"], change_pull),
     ("topology", &["src/cluster/topology/observation.rs", "src/cluster/topology/progress.rs"], topology),
@@ -467,7 +467,7 @@ fn read_backup_object(object: &Bytes) {
     let _ = objects::DeletionList::decode(&layout::deletion_list(Uuid::from_u128(7)), object);
     let _ = objects::Lease::decode(object);
     let _ = objects::Hold::decode(&layout::hold(Uuid::from_u128(8)), object);
-    let _ = objects::objects::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
+    let _ = objects::formats::origin::HoldObject::decode(&layout::hold(Uuid::from_u128(8)), object);
 }
 
 /// An object of a backup, with hashes that fit.

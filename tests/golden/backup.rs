@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use trefoil_backup::objects::checkpoints::{checkpoint_id, is_checkpoint_id};
-use trefoil_backup::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
-use trefoil_backup::objects::objects::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
+use trefoil_backup::objects::formats::batch_checkpoint::{BatchCheckpoint, BatchEntry};
+use trefoil_backup::objects::formats::maintenance::{JobSettings, LastRun, PruneRecord, seal, unseal};
 use trefoil_backup::objects::writer::WriterRecord;
 use trefoil_backup::objects::{
     Absent, DeletionList, Hold, Index, IndexEntry, Intent, Lease, Listed, ListedChunk, ListedPart, LogChunk,

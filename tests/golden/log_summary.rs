@@ -1,7 +1,7 @@
 //! The summary of consecutive log chunks.
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::log_summary::{LogSummary, SummaryKey};
+use trefoil_backup::objects::formats::log_summary::{LogSummary, SummaryKey};
 use trefoil_backup::objects::{Listed, LogChunkHead, StateAt};
 use trefoil_model::{KeyspaceId, MutationId, NodeId, Stamp, Vnode};
 use trefoil_storage::commitlog::Position;

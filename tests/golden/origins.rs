@@ -1,7 +1,7 @@
 //! The marker of a load in a bucket.
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::origin::{HoldObject, LoadMarker};
+use trefoil_backup::objects::formats::origin::{HoldObject, LoadMarker};
 use trefoil_meta::metadata::Epoch;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil_backup::objects::Part;
-use trefoil_backup::objects::objects::sharing::{Sharing, Watermarks};
+use trefoil_backup::objects::formats::sharing::{Sharing, Watermarks};
 use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
 use trefoil_model::{KeyspaceId, NodeId, Stamp, TableId, Vnode, VnodeBits};

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use trefoil_backup::objects::damage::replacement_id;
-use trefoil_backup::objects::objects::list_id::{ListId, Partition};
+use trefoil_backup::objects::formats::list_id::{ListId, Partition};
 use trefoil_backup::objects::{DeletionList, layout};
 use trefoil_model::Instant;
 use trefoil_s3::{Class, Creation, Source};

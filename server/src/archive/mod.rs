@@ -59,7 +59,7 @@ use tokio::time::Instant;
 use trefoil_backup::archive::End;
 use trefoil_backup::drill::DrillLedger;
 use trefoil_backup::objects::checkpoints::LogGrowth;
-use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::formats::log_summary::LogSummary;
 use trefoil_backup::objects::{BackedUp, Intent, KeyspaceReach, Phase};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{Identity, Stamp};

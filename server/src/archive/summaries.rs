@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::formats::log_summary::LogSummary;
 use trefoil_backup::objects::{Listed, LogChunkHead};
 
 use super::Archive;

@@ -10,7 +10,7 @@ use trefoil_model::{
 };
 use trefoil_storage::store::{Access, Store};
 
-use crate::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
+use crate::objects::formats::batch_checkpoint::{BatchCheckpoint, BatchEntry};
 
 /// A chunk gets no checkpoint if the open batches take more than this many bytes.
 const CHECKPOINT_BYTES_MAX: usize = 16 << 20;

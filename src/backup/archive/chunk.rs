@@ -14,7 +14,7 @@ use trefoil_storage::store::Store;
 
 use super::batches;
 use super::states::PendingStates;
-use crate::objects::objects::batch_checkpoint::BatchCheckpoint;
+use crate::objects::formats::batch_checkpoint::BatchCheckpoint;
 use crate::objects::{LogChunk, LogChunkHead, StateAt};
 
 /// The approximate size limit of a chunk's records, in bytes.

@@ -33,8 +33,8 @@ use trefoil_storage::snapshot::Snapshot;
 use trefoil_storage::sstable::SstableMeta;
 use trefoil_storage::store::Store;
 
-use crate::objects::objects::sections::PartSections;
-use crate::objects::objects::sharing::{Sharing, Watermarks};
+use crate::objects::formats::sections::PartSections;
+use crate::objects::formats::sharing::{Sharing, Watermarks};
 use crate::objects::{Holding, Part, Scope, StoredFile};
 
 /// A node's log position and clock at the time it learned of a backup.

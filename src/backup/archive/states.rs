@@ -21,7 +21,7 @@ use trefoil_storage::commitlog::Position;
 use trefoil_storage::received::ReceivedSets;
 use trefoil_storage::vfs::Vfs;
 
-use crate::objects::objects::origin::LoadMarker;
+use crate::objects::formats::origin::LoadMarker;
 use crate::objects::{LogChunk, LogChunkHead, StateAt, layout};
 use parking_lot::Mutex;
 

@@ -9,9 +9,9 @@
 use trefoil_model::Stamp;
 use uuid::Uuid;
 
-use super::objects::index::IndexEntry;
-use super::objects::intent::{Intent, Phase};
-use super::objects::manifest::{Manifest, Scope};
+use super::formats::index::IndexEntry;
+use super::formats::intent::{Intent, Phase};
+use super::formats::manifest::{Manifest, Scope};
 
 /// The tag of a checkpoint.
 pub const CHECKPOINT_TAG: &str = "checkpoint";

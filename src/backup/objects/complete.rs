@@ -13,8 +13,8 @@ use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp, Vnode};
 
 use super::coverage::{Coverage, Quorum};
-use super::objects::log_chunk::LogChunkHead;
-use super::objects::part::Part;
+use super::formats::log_chunk::LogChunkHead;
+use super::formats::part::Part;
 use super::reach::RequiredRegions;
 
 /// Why a cut is not complete.

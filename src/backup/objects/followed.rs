@@ -9,8 +9,8 @@ use trefoil_storage::commitlog::Position;
 use uuid::Uuid;
 
 use super::coverage::Coverage;
-use super::objects::log_chunk::LogChunkHead;
-use super::objects::manifest::{Manifest, Scope};
+use super::formats::log_chunk::LogChunkHead;
+use super::formats::manifest::{Manifest, Scope};
 use super::reach::KeyspaceReach;
 
 /// The end of the gapless log after one part, as far as it was read.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_model::{KeyspaceId, Stamp};
 use trefoil_storage::received::id_allocator::CLOSED_BEHIND_US;
 
-use super::objects::log_chunk::LogChunkHead;
+use super::formats::log_chunk::LogChunkHead;
 use super::reach::KeyspaceReach;
 
 /// The number of a log's last chunks from which its upload interval and closing lag are estimated.

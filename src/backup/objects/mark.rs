@@ -23,13 +23,13 @@ use trefoil_model::cold::{ColdSort, CollectMap};
 use uuid::Uuid;
 
 use super::damage::DAMAGE_TAG;
+use super::formats::deletion_list::Hold;
+use super::formats::intent::Intent;
+use super::formats::manifest::{Manifest, Scope};
+use super::formats::origin::ORIGIN_TAG;
+use super::formats::part::Part;
 use super::gap::GAP_TAG;
 use super::needed::{Needed, Verdict};
-use super::objects::deletion_list::Hold;
-use super::objects::intent::Intent;
-use super::objects::manifest::{Manifest, Scope};
-use super::objects::origin::ORIGIN_TAG;
-use super::objects::part::Part;
 use super::partial::{PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TAKE_OVER_TAG, TOPOLOGY_TAG};
 use super::{checkpoints, layout};
 

@@ -14,12 +14,12 @@ use trefoil_model::{NodeId, Stamp};
 use uuid::Uuid;
 
 use super::empty::EMPTY_BACKUP;
+use super::formats::index::IndexEntry;
+use super::formats::maintenance::PruneRecord;
+use super::formats::manifest::Manifest;
+use super::formats::part::Part;
 use super::layout::Key;
 use super::mark::{Facts, Kept, Retention, Seen};
-use super::objects::index::IndexEntry;
-use super::objects::maintenance::PruneRecord;
-use super::objects::manifest::Manifest;
-use super::objects::part::Part;
 use super::thinning::thin;
 
 /// SSTables are partitioned by the first hex digit of their hash.

@@ -10,10 +10,10 @@ use trefoil_meta::metadata::ClusterState;
 use trefoil_model::cold::CollectMap;
 use trefoil_model::{Keyspace, NodeId, Stamp};
 
+use super::formats::index::IndexEntry;
+use super::formats::manifest::{Manifest, Scope};
+use super::formats::origin::ORIGIN_TAG;
 use super::gap::GAP_TAG;
-use super::objects::index::IndexEntry;
-use super::objects::manifest::{Manifest, Scope};
-use super::objects::origin::ORIGIN_TAG;
 use super::reach::KeyspaceReach;
 
 /// The tag of a backup that the scheduler starts.

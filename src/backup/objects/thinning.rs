@@ -15,8 +15,8 @@ use trefoil_model::Stamp;
 use trefoil_model::cold::ColdSort;
 use uuid::Uuid;
 
+use super::formats::manifest::{Manifest, Scope};
 use super::mark::{Facts, Kept, Retention};
-use super::objects::manifest::{Manifest, Scope};
 
 /// Weeks are counted from 1970, so that every run chooses the same backups.
 const WEEK_US: i64 = 7 * 24 * 3_600 * 1_000_000;

@@ -2,7 +2,7 @@
 
 use trefoil_model::{NodeId, Stamp};
 
-use super::objects::maintenance::{seal, unseal};
+use super::formats::maintenance::{seal, unseal};
 
 /// The key of the record of the last copy of a node that was refused.
 pub const REFUSED_WRITER: &str = "maintenance/writer/refused";

@@ -23,7 +23,7 @@ use trefoil_model::{Cell, CellKind, ClusteringKey, Fragment, InternalTable, Resu
 
 use super::extra_load::ExtraLoad;
 use super::replay::{Replay, has_records_through};
-use crate::objects::objects::batch_checkpoint::BatchEntry;
+use crate::objects::formats::batch_checkpoint::BatchEntry;
 use crate::objects::{LogChunk, LogChunkHead};
 
 /// One version of an entry.

@@ -1,4 +1,4 @@
-//! Reads the copies that borrow their SSTables from another replica ([`crate::objects::objects::sharing`]).
+//! Reads the copies that borrow their SSTables from another replica ([`crate::objects::formats::sharing`]).
 //!
 //! **Invariant:** in a resolved point in time, each SSTable belongs to the one source whose node wrote it.
 //!
@@ -14,8 +14,8 @@ use trefoil_storage::received::{ReceivedSets, Slice};
 
 use super::point_in_time::{PointInTime, Source};
 use crate::objects::Part;
-use crate::objects::objects::sections::PartSections;
-use crate::objects::objects::sharing::Watermarks;
+use crate::objects::formats::sections::PartSections;
+use crate::objects::formats::sharing::Watermarks;
 
 impl PointInTime<'_> {
     /// The nodes that wrote the SSTables of these `copies` of a vnode of `table`, or of its ordinary tables.

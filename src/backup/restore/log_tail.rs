@@ -25,7 +25,7 @@ use trefoil_storage::received::ReceivedSets;
 use super::forecast::LogSize;
 use super::origins::Loads;
 use super::replay::has_records_through;
-use crate::objects::objects::log_summary::LogSummary;
+use crate::objects::formats::log_summary::LogSummary;
 use crate::objects::{
     ArchivedWrites, Chain, Holding, Incomplete, LogChunk, LogChunkHead, Manifest, Part, SAMPLE_CHUNKS, StateAt,
 };

@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 use super::copies::clipped;
 use crate::objects::Coverage;
-use crate::objects::objects::origin::running_loads;
+use crate::objects::formats::origin::running_loads;
 
 /// The loads that the parts and logs of a backup record, and what follows from them.
 #[derive(Debug, Clone, Default)]

@@ -28,7 +28,7 @@ use super::extra_load::ExtraLoad;
 use super::later_loads::{LaterLoad, SalvagedLoads};
 use super::log_tail::{Undecodable, decoded};
 use super::point_in_time::PointInTime;
-use crate::objects::objects::origin::{LoadMarker, running_loads};
+use crate::objects::formats::origin::{LoadMarker, running_loads};
 use crate::objects::{LogChunk, LogChunkHead};
 
 /// Consecutive chunks of one log.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use trefoil_backup::objects::objects::list_id::ListId;
+use trefoil_backup::objects::formats::list_id::ListId;
 use trefoil_backup::objects::{DeletionList, Index, IndexEntry, Listed};
 use uuid::Uuid;
 

@@ -18,8 +18,8 @@ use std::iter::from_fn;
 
 use futures_util::StreamExt;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_backup::objects::mark::Kept;
-use trefoil_backup::objects::objects::origin::LoadMarker;
 use trefoil_backup::objects::{IndexEntry, Manifest, Part};
 use trefoil_backup::restore::salvage::ChunkRun;
 use trefoil_model::{NodeId, Stamp};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil_backup::objects::objects::maintenance::{
+use trefoil_backup::objects::formats::maintenance::{
     JOB_SETTINGS, JobSettings, LastRun, PRUNE_JOB, RUNS, UNPRUNED_DAYS, needs_prune, seal, unseal,
 };
 use trefoil_model::Stamp;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trefoil_backup::archive::{Mark, Share};
-use trefoil_backup::objects::objects::sections::PartSections;
+use trefoil_backup::objects::formats::sections::PartSections;
 use trefoil_backup::objects::{Scope, layout};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Result};

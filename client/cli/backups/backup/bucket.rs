@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clap::Args;
-use trefoil_backup::objects::objects::maintenance::JobSettings;
+use trefoil_backup::objects::formats::maintenance::JobSettings;
 use trefoil_model::Stamp;
 use trefoil_model::shell::shell_word;
 use trefoil_proto::v1::BackupLocation;

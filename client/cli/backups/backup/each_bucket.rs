@@ -1,6 +1,6 @@
 //! The buckets that a prune or a mirror visits one after the other, in a cluster that may have one per region.
 
-use trefoil_backup::objects::objects::maintenance::JobSettings;
+use trefoil_backup::objects::formats::maintenance::JobSettings;
 use trefoil_s3::Location;
 use trefoil_s3::repository::{BucketId, BucketList, Repository};
 

@@ -1,8 +1,8 @@
 //! The rules by which `trefoil backup prune` keeps backups: the cluster's, unless options replace them.
 
 use clap::Args;
+use trefoil_backup::objects::formats::maintenance::JobSettings;
 use trefoil_backup::objects::mark::Retention;
-use trefoil_backup::objects::objects::maintenance::JobSettings;
 
 use crate::terminal::error::{Error, Result};
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use trefoil_backup::objects::objects::maintenance::LastRun;
+use trefoil_backup::objects::formats::maintenance::LastRun;
 use trefoil_s3::repository::Repository;
 use trefoil_s3::{Class, Location};
 

@@ -17,7 +17,7 @@ use trefoil_storage::commitlog::{Logged, Position};
 use uuid::Uuid;
 
 use super::{BatchParts, BatchSearch};
-use crate::objects::objects::batch_checkpoint::{BatchCheckpoint, BatchEntry};
+use crate::objects::formats::batch_checkpoint::{BatchCheckpoint, BatchEntry};
 use crate::objects::{LogChunk, LogChunkHead};
 
 const TABLE: TableId = TableId(Uuid::from_u128(1));

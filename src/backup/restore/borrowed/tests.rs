@@ -27,7 +27,7 @@ use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 
 use crate::archive::{Mark, part_of};
-use crate::objects::objects::sections::PartSections;
+use crate::objects::formats::sections::PartSections;
 use crate::objects::{LogChunk, LogChunkHead, Manifest, Part, RequiredRegions, Scope};
 use crate::restore::partitions::VisibleRows;
 use crate::restore::{LogTail, PointInTime, Reached, Span, TableCopies};

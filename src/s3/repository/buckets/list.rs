@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
-use trefoil_backup::objects::objects::maintenance::{seal, unseal};
+use trefoil_backup::objects::formats::maintenance::{seal, unseal};
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{NodeId, Stamp};
 

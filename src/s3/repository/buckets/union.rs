@@ -14,8 +14,8 @@ use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use trefoil_backup::objects::Manifest;
 use trefoil_backup::objects::damage::object_of;
-use trefoil_backup::objects::objects::log_summary::SUMMARIES;
-use trefoil_backup::objects::objects::maintenance::MAINTENANCE;
+use trefoil_backup::objects::formats::log_summary::SUMMARIES;
+use trefoil_backup::objects::formats::maintenance::MAINTENANCE;
 use trefoil_model::NodeId;
 
 use super::list::{BucketId, BucketList};

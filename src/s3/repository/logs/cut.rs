@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use trefoil_backup::archive::CutLog;
 use trefoil_backup::objects::Listed;
-use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::formats::log_summary::LogSummary;
 use trefoil_model::Stamp;
 
 use super::summaries::Summaries;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use trefoil_backup::objects::LogChunkHead;
-use trefoil_backup::objects::objects::log_summary::{LogSummary, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
+use trefoil_backup::objects::formats::log_summary::{LogSummary, SUMMARY_CHUNKS, SummarizedChunk, SummaryKey};
 use trefoil_model::NodeId;
 
 use crate::concurrent::try_all;

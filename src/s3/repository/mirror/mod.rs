@@ -20,7 +20,7 @@ pub(super) mod plan;
 
 use trefoil_backup::objects::IndexEntry;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::objects::origin::LoadMarker;
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_model::Stamp;
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use trefoil_backup::objects::Manifest;
-use trefoil_backup::objects::objects::maintenance::PruneRecord;
+use trefoil_backup::objects::formats::maintenance::PruneRecord;
 use trefoil_model::NodeId;
 
 use super::damage::Losses;

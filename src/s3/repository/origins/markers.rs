@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
+use trefoil_backup::objects::formats::origin::{HoldObject, LoadMarker};
 use trefoil_backup::objects::mark::Kept;
 use trefoil_backup::objects::needed::Needed;
-use trefoil_backup::objects::objects::origin::{HoldObject, LoadMarker};
 use trefoil_backup::objects::{Hold, Manifest};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::Stamp;

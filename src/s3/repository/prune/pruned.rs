@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use trefoil_backup::objects::formats::maintenance::{HORIZON, PRUNED, PruneRecord, seal};
 use trefoil_backup::objects::needed::Needed;
-use trefoil_backup::objects::objects::maintenance::{HORIZON, PRUNED, PruneRecord, seal};
 use trefoil_backup::objects::{IndexEntry, Manifest};
 use trefoil_model::Stamp;
 use uuid::Uuid;

@@ -16,9 +16,9 @@ use std::mem::take;
 
 use parking_lot::Mutex;
 use trefoil_backup::objects::DeletionList;
+use trefoil_backup::objects::formats::list_id::{ListId, Partition};
 use trefoil_backup::objects::mark::Seen;
 use trefoil_backup::objects::needed::{FILE_PARTITIONS, Needed, Verdict};
-use trefoil_backup::objects::objects::list_id::{ListId, Partition};
 use trefoil_model::{NodeId, Stamp};
 use uuid::Uuid;
 

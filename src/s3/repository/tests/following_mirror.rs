@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use trefoil_backup::objects::objects::maintenance::{LastRun, PRUNED, PruneRecord, seal};
+use trefoil_backup::objects::formats::maintenance::{LastRun, PRUNED, PruneRecord, seal};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The index that is derived from the manifests.
 
-use trefoil_backup::objects::objects::maintenance::PRUNED;
+use trefoil_backup::objects::formats::maintenance::PRUNED;
 
 use super::*;
 

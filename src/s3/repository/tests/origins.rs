@@ -5,7 +5,7 @@ use std::time::Duration;
 use prost::Message;
 use trefoil_backup::objects::Hold;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::objects::origin::LoadMarker;
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_meta::metadata::Level;
 use trefoil_model::Vnode;
 use trefoil_proto::v1;

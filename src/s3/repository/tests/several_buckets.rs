@@ -2,7 +2,7 @@
 
 use prost::Message;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::objects::origin::LoadMarker;
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_proto::v1;
 
 use super::fleet::{CHUNKS, Fleet, day};

@@ -3,7 +3,7 @@
 use trefoil_backup::archive::CutLog;
 use trefoil_backup::objects::Absent;
 use trefoil_backup::objects::checkpoints::{CHECKPOINT_TAG, checkpoint_id};
-use trefoil_backup::objects::objects::log_summary::{LogSummary, SUMMARIES, SUMMARY_CHUNKS};
+use trefoil_backup::objects::formats::log_summary::{LogSummary, SUMMARIES, SUMMARY_CHUNKS};
 use trefoil_meta::metadata::Level;
 use trefoil_model::Vnode;
 

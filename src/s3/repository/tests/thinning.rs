@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use trefoil_backup::objects::formats::maintenance::{HORIZON, LastRun, PRUNED, PruneRecord};
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_backup::objects::mark::Retention;
-use trefoil_backup::objects::objects::maintenance::{HORIZON, LastRun, PRUNED, PruneRecord};
-use trefoil_backup::objects::objects::origin::LoadMarker;
 use trefoil_backup::objects::{IndexEntry, PARTIAL_TAG, layout};
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::{NodeId, Stamp};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-use trefoil_backup::objects::objects::origin::ORIGIN_TAG;
+use trefoil_backup::objects::formats::origin::ORIGIN_TAG;
 use trefoil_backup::objects::{Intent, Phase, RESTORED_TAG, Scope};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{CLOCKS_APART_US, Stamp, TableId};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use trefoil_backup::objects::objects::origin::ORIGIN_TAG;
+use trefoil_backup::objects::formats::origin::ORIGIN_TAG;
 use trefoil_backup::objects::{Intent, Scope};
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::Stamp;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use trefoil_backup::objects::objects::maintenance::JobSettings;
+use trefoil_backup::objects::formats::maintenance::JobSettings;
 use trefoil_meta::metadata::Level;
 use trefoil_model::Stamp;
 use trefoil_s3::repository::Overdue;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use trefoil_backup::objects::objects::list_id::{ListId, Partition};
+use trefoil_backup::objects::formats::list_id::{ListId, Partition};
 use trefoil_backup::objects::{DeletionList, Index, IndexEntry, LogChunk, Scope, layout};
 use trefoil_meta::metadata::{
     BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, apply, initial_state,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt;
 use tokio::time::Instant;
 use trefoil_backup::objects::empty::EMPTY_BACKUP;
-use trefoil_backup::objects::objects::origin::running_loads;
+use trefoil_backup::objects::formats::origin::running_loads;
 use trefoil_backup::objects::{Coverage, IndexEntry, KeyspaceReach, LogChunkHead, RequiredRegions};
 use trefoil_backup::restore::{LogTail, Reached, Span};
 use trefoil_meta::metadata::{ClusterState, Epoch};

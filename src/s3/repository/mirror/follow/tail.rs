@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep_until};
-use trefoil_backup::objects::objects::origin::LoadMarker;
+use trefoil_backup::objects::formats::origin::LoadMarker;
 use trefoil_backup::objects::{IndexEntry, Manifest, RequiredRegions};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::NodeId;

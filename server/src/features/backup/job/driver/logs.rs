@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil_backup::objects::objects::log_summary::LogSummary;
+use trefoil_backup::objects::formats::log_summary::LogSummary;
 use trefoil_backup::objects::{Chain, Incomplete, ListedChunk};
 use trefoil_model::{NodeId, Stamp};
 

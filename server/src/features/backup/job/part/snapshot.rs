@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_backup::archive::{Mark, Share};
-use trefoil_backup::objects::objects::origin::running_loads;
-use trefoil_backup::objects::objects::sections::PartSections;
+use trefoil_backup::objects::formats::origin::running_loads;
+use trefoil_backup::objects::formats::sections::PartSections;
 use trefoil_backup::objects::{Holding, Part, Scope};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_storage::snapshot::Snapshot;
