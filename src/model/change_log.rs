@@ -115,9 +115,11 @@ pub fn partitions(bits: VnodeBits) -> Vec<PartitionKey> {
 /// The clustering key of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartKey {
+    /// The ID of the mutation.
     pub id: MutationId,
     /// The index of this part of the mutation, from 0.
     pub part: u16,
+    /// The number of parts of the mutation.
     pub parts: u16,
 }
 

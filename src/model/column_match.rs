@@ -25,8 +25,11 @@ pub struct ColumnMatch {
 /// Whether ALTER has dropped a column of the earlier table from the later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
+    /// The column was not dropped.
     Kept,
+    /// The column was dropped, so a later column of the same name is another one.
     Dropped,
+    /// The table's history does not say.
     Unknown,
 }
 

@@ -6,6 +6,7 @@ use super::{ColumnId, ColumnKind, Table, Type};
 
 /// A SASI index is a storage-attached index whose option of this name is [`SASI_CLASS`].
 pub const CLASS_OPTION: &str = "class_name";
+/// The class name of a SASI index.
 pub const SASI_CLASS: &str = "org.apache.cassandra.index.sasi.SASIIndex";
 
 /// An index of a table.

@@ -46,6 +46,7 @@ impl RateLimiter {
         self.paid_ns = self.paid_ns.saturating_sub(rate.interval_us * 1_000);
     }
 
+    /// Adds `cost_ns` to the debt. If the earlier debt was paid before `since`, the new one counts from then.
     pub fn pay(&mut self, since: Instant, cost_ns: u64) {
         self.paid_ns = self.paid_ns.max(since.0.saturating_mul(1_000)).saturating_add(cost_ns);
     }

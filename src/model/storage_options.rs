@@ -24,7 +24,9 @@ const SPACE_GOALS: RangeInclusive<f64> = 1.1..=10.0;
 /// How blocks are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Compression {
+    /// Blocks are stored uncompressed.
     Off,
+    /// Blocks are compressed with lz4.
     #[default]
     Lz4,
     /// Blocks on which it gains little get lz4.

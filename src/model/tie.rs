@@ -20,6 +20,7 @@ pub type CellId = u64;
 /// The key of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowKey<'a> {
+    /// The key of the row's partition.
     pub partition: &'a PartitionKey,
     /// `None` for the static row.
     pub clustering: Option<&'a ClusteringKey>,
@@ -28,8 +29,11 @@ pub struct RowKey<'a> {
 /// A tie between replicas of type `R`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tie<R> {
+    /// The cell on which the replicas disagree.
     pub cell: CellId,
+    /// The cell's column.
     pub column: ColumnId,
+    /// The cell's write timestamp.
     pub timestamp: Timestamp,
     /// The replicas whose value is not that of a majority of the cell's holders; all holders if there is none.
     pub odd: Vec<R>,
@@ -118,6 +122,7 @@ impl RowKey<'_> {
 pub struct HeldValues(BTreeMap<CellId, u64>);
 
 impl HeldValues {
+    /// Records the values and counter shards of a row.
     pub fn add(&mut self, key: RowKey<'_>, row: &Row) {
         for (place, cell) in row.all_cells() {
             let id = key.cell_id(place, cell);

@@ -62,6 +62,7 @@ pub struct Compressor {
 }
 
 impl Compressor {
+    /// A compressor for blocks that use `compression`.
     pub fn new(compression: Compression) -> Compressor {
         Compressor { compression, ..Compressor::default() }
     }

@@ -46,14 +46,17 @@ impl VnodeSet {
         VnodeSet::from_runs(self.runs().map(|run| (run.0.max(first).0, run.1.min(last).0)))
     }
 
+    /// The number of vnodes.
     pub fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
+    /// Whether the set has no vnode.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Whether `vnode` is in the set.
     pub fn contains(&self, vnode: Vnode) -> bool {
         self.0.get(vnode.0 as usize / 64).is_some_and(|word| word >> (vnode.0 % 64) & 1 == 1)
     }
@@ -69,12 +72,14 @@ impl VnodeSet {
         Some(Vnode(at as u32 * 64 + word.trailing_zeros()))
     }
 
+    /// Adds one vnode.
     pub fn insert(&mut self, vnode: Vnode) {
         let at = vnode.0 as usize / 64;
         self.0.resize(self.0.len().max(at + 1), 0);
         self.0[at] |= 1 << (vnode.0 % 64);
     }
 
+    /// Adds all vnodes of `other`.
     pub fn add(&mut self, other: &VnodeSet) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
         for (own, other) in self.0.iter_mut().zip(&other.0) {
@@ -82,6 +87,7 @@ impl VnodeSet {
         }
     }
 
+    /// Removes all vnodes of `other`.
     pub fn remove(&mut self, other: &VnodeSet) {
         for (own, other) in self.0.iter_mut().zip(&other.0) {
             *own &= !other;
@@ -89,12 +95,14 @@ impl VnodeSet {
         self.0.truncate(self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1));
     }
 
+    /// The vnodes of this set that are not in `other`.
     pub fn without(&self, other: &VnodeSet) -> VnodeSet {
         let mut rest = self.clone();
         rest.remove(other);
         rest
     }
 
+    /// The vnodes that are in both sets.
     pub fn intersection(&self, other: &VnodeSet) -> VnodeSet {
         self.without(&self.without(other))
     }

@@ -19,8 +19,11 @@ pub const WHOLE: &[u8] = &[0xff];
 /// A borrowed position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRef<'a> {
+    /// The token of the partition.
     pub token: Token,
+    /// The encoded partition key.
     pub partition: &'a [u8],
+    /// The position within the partition, as the module's documentation describes.
     pub row: &'a [u8],
 }
 
@@ -47,6 +50,7 @@ impl<'a> KeyRef<'a> {
         Key { token: self.token, bytes, partition_len: self.partition.len() }
     }
 
+    /// A copy of the partition key, with its token.
     pub fn partition_key(self) -> PartitionKey {
         PartitionKey::with_token(self.token, Bytes::copy_from_slice(self.partition))
     }

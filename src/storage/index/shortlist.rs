@@ -16,13 +16,16 @@ pub struct Rank(u32);
 /// A row, and the rank of one of its vectors.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ranked {
+    /// The rank of the vector.
     pub rank: Rank,
+    /// The key of the row.
     pub key: Candidate,
 }
 
 /// The best entries of all that were offered.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Shortlist {
+    /// The entries, best first.
     pub best: BTreeSet<Ranked>,
     /// No entry that was left out comes before this one. `None` if none was left out.
     pub rest: Option<Ranked>,
@@ -30,7 +33,9 @@ pub struct Shortlist {
 
 /// Fills a [`Shortlist`] up to a number of entries.
 pub struct ShortlistBuilder {
+    /// The entries chosen so far.
     pub list: Shortlist,
+    /// The maximum number of entries.
     pub limit: u32,
     key_bytes: usize,
 }
@@ -63,6 +68,7 @@ impl ShortlistBuilder {
     /// The most entries of any shortlist.
     const LIMIT_MAX: u32 = 8_192;
 
+    /// An empty builder for at most `limit` entries, and never more than 8,192.
     pub fn new(limit: u32) -> ShortlistBuilder {
         ShortlistBuilder { list: Shortlist::default(), limit: limit.min(Self::LIMIT_MAX), key_bytes: 0 }
     }
@@ -86,6 +92,7 @@ impl ShortlistBuilder {
         }
     }
 
+    /// Offers all entries of `other`, and takes into account those that it left out.
     pub fn merge(&mut self, other: Shortlist) {
         for entry in other.best {
             self.offer(entry);

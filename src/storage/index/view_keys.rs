@@ -37,7 +37,9 @@ pub const TOKEN_BYTES: usize = 9;
 /// A primary key, of a table or of a view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowKey {
+    /// The partition key.
     pub partition: PartitionKey,
+    /// The clustering key.
     pub clustering: ClusteringKey,
 }
 

@@ -10,6 +10,7 @@ use super::view_keys::{TOKEN_BYTES, term_within, token_prefix};
 pub struct ViewRange {
     /// Ascending and disjoint. Each includes its start, but not its end.
     pub spans: Vec<(Bytes, Bytes)>,
+    /// Whether the terms are read in descending order.
     pub is_reversed: bool,
 }
 
@@ -73,6 +74,7 @@ impl ViewRange {
         self.spans.retain(|(start, end)| start < end);
     }
 
+    /// Whether `term` lies in one of the spans.
     pub fn contains(&self, term: &[u8]) -> bool {
         let next = self.spans.partition_point(|(_, end)| end[..] <= *term);
         self.spans.get(next).is_some_and(|(start, _)| start[..] <= *term)

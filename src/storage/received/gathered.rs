@@ -57,6 +57,7 @@ impl Gathered {
         self.sets.keys()
     }
 
+    /// Whether the set of a keyspace vnode contains this mutation ID.
     pub fn contains(&self, slice: (KeyspaceId, Vnode), name: MutationId) -> bool {
         self.sets.get(&slice).is_some_and(|names| names.contains(name))
     }

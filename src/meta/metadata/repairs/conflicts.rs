@@ -17,6 +17,7 @@ pub struct Conflict {
     pub table: TableId,
     /// The vnode.
     pub vnode: Vnode,
+    /// The cell on which the replicas disagree.
     pub cell: CellId,
     /// The name of the column.
     pub column: String,
@@ -36,6 +37,7 @@ impl Conflict {
     /// The longest key that is kept, in bytes.
     pub const KEY_BYTES_MAX: usize = 512;
 
+    /// The table and cell, which identify the conflict.
     pub fn id(&self) -> (TableId, CellId) {
         (self.table, self.cell)
     }
@@ -61,6 +63,7 @@ impl Conflicts {
         Some(mutation).filter(|mutation| !mutation.is_empty())
     }
 
+    /// The conflicting cells of one table.
     pub fn cells_of(&self, table: TableId) -> Vec<CellId> {
         self.0.iter().filter(|conflict| conflict.table == table).map(|conflict| conflict.cell).collect()
     }

@@ -58,6 +58,7 @@ impl Arrivals {
 
 /// The state of one change log at one moment.
 pub struct Activity {
+    /// The keyspace of the change log.
     pub keyspace: KeyspaceId,
     /// Identifies the moment, until the store is opened again.
     pub count: u64,

@@ -235,6 +235,7 @@ impl State {
 }
 
 impl Store {
+    /// The state that tracks changed rows for incremental repair.
     pub fn changed_rows(&self) -> &ChangedRows {
         &self.changed_rows
     }

@@ -25,6 +25,7 @@ impl ChangedRowsReader {
         ChangedRowsReader { table, proofs, end_file: mark.next_file, indexes: BTreeMap::new() }
     }
 
+    /// The table whose changed rows are read.
     pub fn table(&self) -> TableId {
         self.table
     }

@@ -19,6 +19,7 @@ pub struct Slices {
 }
 
 impl Slices {
+    /// The slices that cover a whole partition.
     pub fn all() -> Slices {
         let mut all = Slices::default();
         all.push(Slice::all());
@@ -40,6 +41,7 @@ impl Slices {
         rest
     }
 
+    /// Whether each slice of `other` lies within one of these slices.
     pub fn covers(&self, other: &Slices) -> bool {
         other.list.iter().all(|wanted| {
             let at = self.list.partition_point(|slice| slice.end < wanted.end);

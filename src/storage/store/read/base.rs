@@ -55,7 +55,9 @@ pub trait BaseFiles: Send + Sync {
 pub struct Extent {
     /// Identifies the file to its [`BaseFiles`].
     pub index: usize,
+    /// The description of the file.
     pub meta: SstableMeta,
+    /// The tokens that may be read from the file.
     pub tokens: TokenRange,
 }
 

@@ -47,7 +47,9 @@ pub struct DigestRange {
 
 /// The data that [`TableReader::walk`] visits.
 pub struct Walk<'a> {
+    /// The table.
     pub table: TableId,
+    /// The token range of the partitions.
     pub tokens: TokenRange,
     /// A partition within `tokens` to begin with, and the rows to visit in it; without slices, only its header.
     pub first: Option<(&'a PartitionKey, &'a [Slice])>,

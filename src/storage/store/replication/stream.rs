@@ -21,6 +21,7 @@ use crate::store::{Access, Content, Store};
 /// The description of a pinned file, which a receiver gets before the file's chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamedFile {
+    /// The table that the file belongs to.
     pub table: TableId,
     /// The lowest and highest HLC timestamps of its records.
     pub(crate) stamps: (Stamp, Stamp),
@@ -29,6 +30,7 @@ pub struct StreamedFile {
     pub(crate) rows: u64,
     /// The stored size of the blocks that hold them, in bytes.
     pub(crate) bytes: u64,
+    /// The number of chunks in which the file is sent.
     pub pieces: u32,
 }
 
@@ -36,6 +38,7 @@ wire_struct!(StreamedFile { table, stamps, partitions, rows, bytes, pieces });
 
 /// A file that stays readable, and on disk, until this is dropped.
 pub struct PinnedFile {
+    /// The description that the receiver gets.
     pub summary: StreamedFile,
     export: Export,
 }
@@ -49,6 +52,7 @@ pub struct StreamSender<'a> {
 }
 
 impl Store {
+    /// The part of the store that reads data for another replica to copy.
     pub fn stream_sender(&self) -> StreamSender<'_> {
         StreamSender {
             memory: &self.memory,

@@ -59,6 +59,7 @@ pub struct VnodeClearer<'a> {
 }
 
 impl Store {
+    /// The part of the store that removes the data of withdrawn vnodes.
     pub fn vnode_clearer(&self) -> VnodeClearer<'_> {
         VnodeClearer {
             memory: &self.memory,

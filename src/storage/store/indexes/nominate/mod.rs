@@ -68,6 +68,7 @@ pub struct Nominator<'a> {
 }
 
 impl Store {
+    /// The part of the store that finds candidate rows in indexes and views.
     pub fn nominator(&self) -> Nominator<'_> {
         Nominator { memory: &self.memory, files: &self.files, reader: self.reader(), quarantines: self.quarantines() }
     }

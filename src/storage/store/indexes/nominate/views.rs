@@ -40,9 +40,11 @@ const SCANNED_ROWS_MAX: u64 = 1_000_000;
 
 /// Asks a replica for the terms of a view.
 pub struct ViewCommand<'a> {
+    /// The view's base table.
     pub table: TableId,
     /// See [`ViewKeys::hash`].
     pub hash: u64,
+    /// The terms to read, and their direction.
     pub range: &'a ViewRange,
     /// The token of the table's only partition that can have these terms, if there is one.
     pub token: Option<Token>,
@@ -50,6 +52,7 @@ pub struct ViewCommand<'a> {
     pub vnodes: &'a VnodeSet,
     /// The answer ends after this many terms, or this many bytes of them.
     pub limit_terms: usize,
+    /// The limit on the size of the terms, in bytes.
     pub limit_bytes: usize,
 }
 
