@@ -25,7 +25,7 @@ use super::raft_log::RaftLog;
 use super::recovery::{Answer, Permit, Recoveries, Standing};
 use super::types::{NO_VOTE, Raft, Types, Vote};
 use super::wire::Wire;
-use super::{Timing, pull};
+use super::{Timing, pull, role};
 use crate::net::rpc::CallError;
 use crate::runtime::erased::spawn_blocking;
 
@@ -134,6 +134,7 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> O
         raft.runtime_config().elect(permit.campaigns);
         gate.permit.send_replace(permit);
         if permit.is_final {
+            role::elect_if_alone(&raft, log.id()).await;
             return Some(());
         }
 

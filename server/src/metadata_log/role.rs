@@ -66,6 +66,7 @@ impl Voter {
 
         log.files().wait_for_room(true);
         if state.ring().nodes().count() == 1 {
+            elect_if_alone(&raft, held.me()).await;
             await_own_election(&raft, timing).await;
         }
 
@@ -132,6 +133,20 @@ fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
     let is_suspect = files.is_suspect(is_forming || is_first_promotion)?;
     files.mark_suspect(is_suspect)?;
     Ok(if is_forming && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) })
+}
+
+/// Starts an election if `me` is the only voter and last voted for another node or for none, as after a forced
+/// recovery. Raft would first wait for an election timeout.
+pub(super) async fn elect_if_alone(raft: &Raft, me: NodeId) {
+    let me = VoterId::from(me);
+    let is_due = raft.with_raft_state(move |state| {
+        state.vote_ref().leader_id.node_id != me && state.membership_state.effective().voter_ids().eq([me])
+    });
+
+    // Both calls fail only once Raft has stopped, which is reported elsewhere.
+    if is_due.await.unwrap_or(false) {
+        drop(raft.trigger().elect(false).await);
+    }
 }
 
 /// Waits until the only node of a cluster has elected itself and applied its log, so that it leads once it serves. If
