@@ -184,8 +184,7 @@ async fn poll_undo(client: &Client, restore: Uuid) -> trefoil_driver::Result<Fou
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    // The undo has ended, and the history has already forgotten it.
-    Ok(Found::Made)
+    Ok(Found::Forgotten)
 }
 
 fn warnings(plan: &UndoPlan) -> Vec<String> {

@@ -46,6 +46,8 @@ pub enum Found {
     Made,
     /// The restore is not running, and the object with this description does not exist.
     Missing(String),
+    /// The undo is not running, and the history no longer has its outcome. Its tables exist even if it was cancelled.
+    Forgotten,
 }
 
 /// Polls the state of a restore. If it is not running, the schema shows whether it was completed.
@@ -107,6 +109,11 @@ pub async fn wait(restore: Uuid, mut look: impl AsyncFnMut() -> trefoil_driver::
                     let reason = format!("restore {restore} was cancelled, or its tables were dropped");
                     break Err(Error::io("restore", what, io::Error::other(reason)));
                 }
+            }
+            Ok(Some(Found::Forgotten)) => {
+                let reason = "it has ended, but the cluster no longer records whether it was completed or cancelled; \
+                              see `trefoil events --topic restore`";
+                break Err(Error::io("get the outcome of", format!("undo {restore}"), io::Error::other(reason)));
             }
             Ok(None) => {}
             Err(error) => {

@@ -31,6 +31,14 @@ async fn a_restore_is_done_once_its_tables_are_there_and_not_where_it_was_given_
     assert!(error.to_string().starts_with("cannot restore table app.before: restore "), "{error}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_undo_with_a_forgotten_outcome_is_not_reported_as_complete() {
+    let error = wait(RESTORE, async || Ok(Found::Forgotten)).await.unwrap_err();
+
+    assert_eq!(error.exit_code(), 1);
+    assert!(error.to_string().contains("whether it was completed or cancelled"), "{error}");
+}
+
 #[test]
 fn what_a_plan_makes_is_sought_under_the_names_that_it_gets() {
     let there = |keyspace: &str, name: &str| (keyspace.to_owned(), Table { name: name.to_owned(), ..table() });
