@@ -137,3 +137,18 @@ fn large_replies_that_wait_are_bounded() {
     let Some(peer_reply::Result::Failure(failure)) = refused.result else { panic!("it is no failure") };
     assert_eq!((refused.id, failure.kind()), (2, PeerFailureKind::Overloaded));
 }
+
+#[test]
+fn a_reply_too_large_to_be_sent_in_parts_becomes_a_failure() {
+    let (outbox, mut outgoing) = stream();
+    // The zeroed pages are never touched, so they take no memory.
+    outbox.reply(page(1, PAYLOAD_BYTES_MAX));
+
+    let mut message = next(&mut outgoing).unwrap();
+    assert!(message.reply_part.is_none());
+    assert!(outgoing.next().now_or_never().is_none(), "no part follows");
+
+    let refused = message.replies.remove(0);
+    let Some(peer_reply::Result::Failure(failure)) = refused.result else { panic!("it is no failure") };
+    assert_eq!((refused.id, failure.kind()), (1, PeerFailureKind::TooLarge));
+}
