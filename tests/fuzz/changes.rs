@@ -15,7 +15,7 @@ use trefoil_model::{
 use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::reported_state::{IncarnationWatermarks, Reconciled, ReportedState};
 use trefoil_storage::snapshot::TableLabel;
-use trefoil_storage::store::{BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
+use trefoil_storage::store::{Adoption, BeforeDrop, Content, SnapshotOptions, Stopped, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -103,7 +103,9 @@ pub fn manifest() -> Vec<u8> {
         .unwrap();
     store.purge_rules().raise_purged_through(&[(slice.0, slice.1, Stamp(1))]).unwrap();
     store.ownership().withdraw(&BTreeMap::from([(slice, 1)])).unwrap();
-    store.ownership().rebuilt(slice, &ReportedState::new(ReceivedSet::default(), watermarks), Stamp(2)).unwrap();
+    let refill = store.stream_receiver().begin_refill(slice.0, &[slice.1].into(), &store.withdrawn());
+    let reported = ReportedState::new(ReceivedSet::default(), watermarks);
+    store.stream_receiver().finish_refill(refill, &[Adoption { slice, reported, purged: Stamp(2) }]).unwrap();
     store.ownership().release(&[slice].into()).unwrap();
     store.ownership().acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
     store.table_lifecycle().set_tables(&[TableSpec { content: Content::Loading, ..spec() }]).unwrap();

@@ -5,7 +5,7 @@ use trefoil_meta::metadata::Level;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
 use trefoil_storage::store::Access;
-use trefoil_storage::store::digest::{DigestRange, compare};
+use trefoil_storage::store::digest::DigestRange;
 
 use super::altering::is_altering;
 use super::backdated::is_backdating;
@@ -380,13 +380,14 @@ impl Cluster {
             let page = store.reader().partition_digests(&range, usize::MAX);
             digests.push(page.map_err(|error| format!("n{at}: {error}"))?);
         }
-        let differing = compare(&digests).differing;
         let mut pages = Vec::new();
         for (at, Process { store, .. }) in &processes {
             let page = store.read(&command, Access::Disk).map_err(|error| format!("n{at}: {error}"))?;
             pages.push(read_repair::decode(&page, &command).map_err(|error| format!("n{at}: {error}"))?);
         }
-        if let Some(difference) = differing.first() {
+        if digests.iter().any(|page| *page != digests[0]) {
+            let mut partitions = digests.iter().flat_map(|page| &page.partitions);
+            let difference = partitions.find(|one| digests.iter().any(|page| !page.partitions.contains(one)));
             let only: Vec<_> = pages.iter().map(|page| unlike(page, &pages[0], &pages[1])).collect();
             return Err(format!("replicas differ in table {} {vnode:?}: {difference:?}, {only:?}", table.name));
         }

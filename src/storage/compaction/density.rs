@@ -161,23 +161,3 @@ fn limit_inputs(set: Vec<&FileFacts>) -> Vec<&FileFacts> {
     chosen.extend(overlapping.take(room));
     chosen
 }
-
-/// Estimates the size of the files without duplicate rows, by counting only the densest of any overlapping files.
-pub fn settled_bytes<'a>(files: impl IntoIterator<Item = &'a FileFacts>, bits: VnodeBits) -> u64 {
-    let mut files: Vec<&FileFacts> = files.into_iter().collect();
-    files.sort_by(|a, b| density([*b], bits).total_cmp(&density([*a], bits)).then(a.id.cmp(&b.id)));
-
-    // The counted files do not overlap, so only the last one that begins before a file ends can overlap that file.
-    let mut counted: BTreeMap<Token, Token> = BTreeMap::new();
-    let mut bytes = 0;
-    for file in files {
-        let (begin, end) = file.tokens;
-        let before = counted.range(..=end).next_back();
-        if before.is_none_or(|(_, reaches)| *reaches < begin) {
-            counted.insert(begin, end);
-            bytes += file.bytes;
-        }
-    }
-
-    bytes
-}

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-pub use self::density::{density, overlap, settled_bytes};
+pub use self::density::{density, overlap};
 pub(crate) use self::major::next_major_step;
 pub use self::merge::merge;
 pub use self::outputs::{Cut, Outputs, write};

@@ -1,6 +1,7 @@
 //! The strategy on plain values: what is chosen of which files, and what comes of it after thousands of flushes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use trefoil_model::Scaling;
@@ -121,6 +122,26 @@ fn only_files_of_a_level_that_overlap_are_merged_and_sets_are_apart() {
     // What overlaps one of two that overlap goes along.
     let chain = [file(1, FLUSH / 2, 0, 511), file(2, FLUSH / 4, 400, 655), file(3, FLUSH / 2, 512, 1023)];
     assert_eq!(decide(&chain, &leveled, &[]), [[1, 2, 3]]);
+}
+
+/// Estimates the size of the files without duplicate rows, by counting only the densest of any overlapping files.
+fn settled_bytes<'a>(files: impl IntoIterator<Item = &'a FileFacts>, bits: VnodeBits) -> u64 {
+    let mut files: Vec<&FileFacts> = files.into_iter().collect();
+    files.sort_by(|a, b| density([*b], bits).total_cmp(&density([*a], bits)).then(a.id.cmp(&b.id)));
+
+    // The counted files do not overlap, so only the last one that begins before a file ends can overlap that file.
+    let mut counted: BTreeMap<Token, Token> = BTreeMap::new();
+    let mut bytes = 0;
+    for file in files {
+        let (begin, end) = file.tokens;
+        let before = counted.range(..=end).next_back();
+        if before.is_none_or(|(_, reaches)| *reaches < begin) {
+            counted.insert(begin, end);
+            bytes += file.bytes;
+        }
+    }
+
+    bytes
 }
 
 /// Against each pair of files being looked at.

@@ -12,7 +12,7 @@ use trefoil_storage::received::ReceivedSet;
 use trefoil_storage::received::exchange::Arrival;
 use trefoil_storage::received::id_allocator::MutationIdAllocator;
 use trefoil_storage::received::reported_state::ReportedState;
-use trefoil_storage::store::StoreOptions;
+use trefoil_storage::store::{Adoption, StoreOptions};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 
@@ -89,7 +89,10 @@ impl Node {
     }
 
     fn fill(&mut self) {
-        self.store.ownership().rebuilt(SLICE, &ReportedState::default(), Stamp(0)).unwrap();
+        let receiver = self.store.stream_receiver();
+        let refill = receiver.begin_refill(SLICE.0, &[SLICE.1].into(), &self.store.withdrawn());
+        let adoption = Adoption { slice: SLICE, reported: ReportedState::default(), purged: Stamp(0) };
+        receiver.finish_refill(refill, &[adoption]).unwrap();
         self.exchange.rebuilt(SLICE, ReportedState::default(), Stamp(0), NOW);
     }
 

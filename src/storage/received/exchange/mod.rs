@@ -415,11 +415,6 @@ impl Exchange {
         self.slices.values().filter(|state| state.placement > 0).count()
     }
 
-    /// The number of this node's keyspace vnodes that await a rebuild.
-    pub fn awaiting_rebuild(&self) -> usize {
-        self.withdrawn().count()
-    }
-
     /// The status of every placed keyspace vnode.
     pub fn status(&self) -> impl Iterator<Item = SliceStatus> {
         self.status_after(None)

@@ -496,7 +496,7 @@ fn frequent_checks_visit_only_incomplete_vnodes() {
         exchange_reports(&mut all);
         let own = &mut all[0];
         assert_eq!(own.incomplete.len(), 2);
-        assert_eq!((own.behind(0, START), own.withheld(), own.awaiting_rebuild()), (vec![SLICE], vec![lost], 1));
+        assert_eq!((own.behind(0, START), own.withheld(), own.withdrawn().count()), (vec![SLICE], vec![lost], 1));
         own.own_changed(SLICE, &written, START);
         own.remove(lost);
         assert!(own.incomplete.is_empty());

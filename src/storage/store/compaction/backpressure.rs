@@ -95,16 +95,6 @@ impl Backpressure {
 }
 
 impl CompactionMonitor<'_> {
-    /// Whether more than [`OVERLAP_MAX`] overlapping files of a table are due for a merge. Files that cannot be merged
-    /// do not count.
-    pub fn must_compact(&self, now_s: i64) -> bool {
-        let tables = self.memory.tables.load_full();
-        let failing = self.compaction_failures(now_s);
-        tables
-            .iter()
-            .any(|(id, table)| !failing.contains_key(id) && self.urgent_depth(table, now_s) > Some(OVERLAP_MAX))
-    }
-
     /// The tables that still have an input of a recently failed compaction, each with the error.
     pub fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
         let failures = self.compacting.failures(now_s);

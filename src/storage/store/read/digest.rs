@@ -1,7 +1,7 @@
 //! Partition digests, which compare replicas without transferring their data.
 //!
 //! ```text
-//!   memtables, files ─► merged ─► normal form ─► a digest for each partition ─► a summary of a range
+//!   memtables, files ─► merged ─► normal form ─► a digest for each partition
 //! ```
 //!
 //! Two replicas that would return the same result for every read, now and after any future merge, have equal digests,
@@ -10,7 +10,6 @@
 //! Live data is always included.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
@@ -77,73 +76,6 @@ pub struct DigestPage {
     pub partitions: Vec<PartitionDigest>,
     /// Whether more partitions follow the last one.
     pub has_more: bool,
-}
-
-/// The combined digest of all partitions of a range.
-#[derive(Debug, Clone, Default)]
-pub struct Summary {
-    /// The number of partitions.
-    pub partitions: u64,
-    /// The number of rows.
-    pub rows: u64,
-    hash: Sha256,
-}
-
-/// The result of comparing the pages of several replicas, up to where the shortest one ends.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Comparison {
-    /// The number of partitions that any replica holds.
-    pub partitions: u64,
-    /// The partitions on which the replicas differ, in ring order.
-    pub differing: Vec<Difference>,
-    /// The partition after which the next pages must be requested, or `None` if the range is finished.
-    pub next: Option<PartitionKey>,
-}
-
-/// A partition on which replicas differ.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
-    /// The partition key.
-    pub key: PartitionKey,
-    /// The partition's digest in each page, in the order of the pages, or `None` where it is absent.
-    pub held: Vec<Option<PartitionDigest>>,
-}
-
-/// Compares pages that start after the same partition of the same range.
-pub fn compare(pages: &[DigestPage]) -> Comparison {
-    let cut = pages.iter().filter(|page| page.has_more).filter_map(|page| page.partitions.last());
-    let next = cut.map(|last| &last.key).min();
-
-    let mut found: BTreeMap<&PartitionKey, Vec<Option<&PartitionDigest>>> = BTreeMap::new();
-    for (at, page) in pages.iter().enumerate() {
-        for partition in page.partitions.iter().filter(|partition| next.is_none_or(|next| partition.key <= *next)) {
-            found.entry(&partition.key).or_insert_with(|| vec![None; pages.len()])[at] = Some(partition);
-        }
-    }
-
-    let differ = |held: &[Option<&PartitionDigest>]| held.iter().any(|one| *one != held[0]);
-    let partitions = found.len() as u64;
-    let differing = found.into_iter().filter(|(_, held)| differ(held)).map(|(key, held)| {
-        let held = held.into_iter().map(Option::<&PartitionDigest>::cloned).collect();
-        Difference { key: key.clone(), held }
-    });
-    Comparison { partitions, differing: differing.collect(), next: next.cloned() }
-}
-
-impl Summary {
-    /// Adds a partition. The result depends on the order of the calls.
-    pub fn add(&mut self, partition: &PartitionDigest) {
-        self.partitions += 1;
-        self.rows += partition.rows;
-        self.hash.update((partition.key.bytes().len() as u64).to_le_bytes());
-        self.hash.update(partition.key.bytes());
-        self.hash.update(partition.digest);
-    }
-
-    /// The digest of all partitions added so far.
-    pub fn digest(&self) -> [u8; DIGEST_BYTES] {
-        truncated_digest(self.hash.clone())
-    }
 }
 
 impl TableReader<'_> {

@@ -24,7 +24,6 @@ use crate::store::manifest::change::Change;
 use crate::store::manifest::{Manifest, vnode_runs};
 use crate::store::tables::memory::Memory;
 use crate::store::tables::view::View;
-use crate::store::write::LogWriter;
 
 /// The vnodes of each keyspace that a store does not hold, as runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,13 +81,12 @@ pub struct VnodeEstimate {
 pub struct Ownership<'a> {
     pub(super) memory: &'a Memory,
     pub(super) manifest: &'a Mutex<Manifest>,
-    pub(super) log_writer: LogWriter<'a>,
 }
 
 impl Store {
     /// Borrows the store as an [`Ownership`].
     pub fn ownership(&self) -> Ownership<'_> {
-        Ownership { memory: &self.memory, manifest: &self.manifest, log_writer: self.log_writer() }
+        Ownership { memory: &self.memory, manifest: &self.manifest }
     }
 
     /// The current marks.

@@ -5,7 +5,7 @@
 //!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
 //!   clear ─► flush ─► snapshot (snapshots/rebuild.rs) ─► remove these vnodes from all SSTables    at each attempt
 //!   (the copied data arrives as new files, see refill.rs)
-//!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
+//!   finish_refill ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```
 //!
 //! Intact SSTables are removed too, because tombstones for their rows may have been in the lost file and purged on all
@@ -17,14 +17,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trefoil_model::{Error, KeyspaceId, Result, Stamp, Vnode};
+use trefoil_model::{KeyspaceId, Result, Vnode};
 use uuid::Uuid;
 
 use super::ownership::Ownership;
 use super::refill::Adoption;
 use crate::compaction::{Action, Pace};
 use crate::received::Slice;
-use crate::received::reported_state::{Reconciled, ReportedState};
+use crate::received::reported_state::Reconciled;
 use crate::store::compaction::compacting::Compacting;
 use crate::store::compaction::merge::Merger;
 use crate::store::integrity::quarantine::{QuarantinedMeta, Quarantines};
@@ -126,17 +126,6 @@ impl Ownership<'_> {
         let changes: Vec<_> =
             news.map(|((keyspace, vnode), placement)| Change::Withdrawn(*keyspace, *vnode, *placement)).collect();
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
-    }
-
-    /// Returns a rebuilt keyspace vnode to service. All the data of its sources must already be stored here. `told` is
-    /// their report from before their data was read, and `purged` is the highest purge watermark of any of them by now.
-    pub fn rebuilt(&self, slice: Slice, reported: &ReportedState, purged: Stamp) -> Result<()> {
-        self.log_writer.sync()?;
-        let mut manifest = self.manifest.lock();
-        if self.memory.marks.load_full().is_foreign(slice) {
-            return Err(Error::invalid(format!("cannot rebuild vnode {}", slice.1.0), "it has moved to another node"));
-        }
-        self.commit_rebuilt(&mut manifest, &[Adoption { slice, reported: reported.clone(), purged }], Manifest::commit)
     }
 
     /// Returns vnodes to service. The caller has synced the log. `commit` makes the changes durable in one edit; the
@@ -273,7 +262,9 @@ pub(in crate::store) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<V
 mod tests {
     use crate::naive::{CLUSTERING, TABLE, partition_key, rows, value};
     use trefoil_model::codec::{CheckedRecord, RecordKind};
-    use trefoil_model::{ColumnId, CompactionOptions, Durability, Identity, MutationId, NodeId, Type, VnodeBits};
+    use trefoil_model::{
+        ColumnId, CompactionOptions, Durability, Identity, MutationId, NodeId, Stamp, Type, VnodeBits,
+    };
 
     use super::*;
     use crate::compaction::Unpaced;

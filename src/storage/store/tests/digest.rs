@@ -8,7 +8,7 @@ use trefoil_model::{
 
 use super::{Node, scan};
 use crate::compaction::Unpaced;
-use crate::store::digest::{DigestPage, DigestRange, PartitionDigest, Summary, compare};
+use crate::store::digest::{DigestRange, PartitionDigest};
 
 const PARTITIONS: u8 = 4;
 const KEYS: i32 = 6;
@@ -30,12 +30,6 @@ fn digests(node: &Node, limit: usize, purged_before: Option<Timestamp>) -> Vec<P
         }
         after = all.last().map(|partition: &PartitionDigest| partition.key.clone());
     }
-}
-
-fn summary(partitions: &[PartitionDigest]) -> Summary {
-    let mut summary = Summary::default();
-    partitions.iter().for_each(|partition| summary.add(partition));
-    summary
 }
 
 /// What a partition holds, as reads answer it, but for the values of what has expired.
@@ -108,7 +102,7 @@ proptest! {
         let (one, other) = (apply(&mutations, &thens), apply(&shuffled, &others));
         let ours = digests(&one, limit, None);
         prop_assert_eq!(&ours, &digests(&other, 100, None));
-        prop_assert_eq!(summary(&ours).digest(), summary(&digests(&other, 2, None)).digest());
+        prop_assert_eq!(&ours, &digests(&other, 2, None));
         prop_assert!(ours.windows(2).all(|pair| pair[0].key < pair[1].key));
 
         let mut fewer = mutations.clone();
@@ -122,33 +116,6 @@ proptest! {
             prop_assert_eq!(digest(&ours) == digest(&theirs), is_equal, "partition {}", number);
         }
     }
-}
-
-#[test]
-fn pages_are_compared_up_to_where_each_reaches() {
-    let partition =
-        |number: u8, digest: u8| PartitionDigest { key: partition_key(number), rows: 1, digest: [digest; 16] };
-    let page = |mut partitions: Vec<PartitionDigest>, has_more| {
-        partitions.sort_by(|one, other| one.key.cmp(&other.key));
-        DigestPage { partitions, has_more }
-    };
-    // In the order of the ring they are 0, 3, 1, 2.
-    let (long, short) = (
-        page((0..4).map(|number| partition(number, 1)).collect(), false),
-        page(vec![partition(0, 1), partition(3, 2)], true),
-    );
-    let found = compare(&[long.clone(), short.clone(), long.clone()]);
-    assert_eq!((found.partitions, found.next), (2, Some(partition_key(3))));
-    let held: Vec<_> = found
-        .differing
-        .iter()
-        .map(|one| (one.key.clone(), one.held.iter().map(|held| held.as_ref().map(|held| held.digest[0])).collect()))
-        .collect();
-    assert_eq!(held, [(partition_key(3), vec![Some(1), Some(2), Some(1)])]);
-    let found = compare(&[page(vec![], false), page(vec![partition(1, 1)], false)]);
-    assert_eq!((found.partitions, found.differing.len(), found.next), (1, 1, None));
-    assert_eq!(found.differing[0].held, [None, Some(partition(1, 1))]);
-    assert_eq!(compare(&[long.clone(), long]).differing, []);
 }
 
 #[test]

@@ -11,14 +11,15 @@ use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     ColumnId, CompactionOptions, Direction, Durability, Fragment, Identity, KeyspaceId, Mutation, MutationId, NodeId,
-    PageEnd, PartitionHeader, ReadCommand, Row, Slice, Stamp, TableId, Target, TokenRange, Type, VnodeBits,
+    PageEnd, PartitionHeader, ReadCommand, Row, Slice, Stamp, TableId, Target, TokenRange, Type, Vnode, VnodeBits,
 };
 use uuid::Uuid;
 
-use super::{Access, Store, StoreOptions, TableSpec};
+use super::{Access, Adoption, Store, StoreOptions, TableSpec};
 use crate::commitlog::Position;
 use crate::compaction::Unpaced;
 use crate::received::ReceivedSet;
+use crate::received::reported_state::ReportedState;
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;
 
@@ -100,6 +101,13 @@ struct Node {
 }
 
 impl Node {
+    /// Returns a withdrawn vnode to service, from sources that have no data.
+    fn rebuilt(&self, slice: (KeyspaceId, Vnode), reported: ReportedState, purged: Stamp) -> trefoil_model::Result<()> {
+        let receiver = self.store.stream_receiver();
+        let refill = receiver.begin_refill(slice.0, &[slice.1].into(), &self.store.withdrawn());
+        receiver.finish_refill(refill, &[Adoption { slice, reported, purged }])
+    }
+
     fn new() -> Node {
         Node::on(Arc::new(MemoryVfs::new()))
     }

@@ -59,7 +59,7 @@ fn take_back(node: &Node) -> Result<()> {
     assert!(node.store.is_acquiring(slice(MOVED)));
     let cleared = node.store.clear_withdrawn(KEYSPACE, &[slice(MOVED).1].into(), &BTreeSet::new(), 1, &Unpaced)?;
     assert_eq!(cleared, Cleared::Whole);
-    node.store.ownership().rebuilt(slice(MOVED), &ReportedState::default(), Stamp(7))
+    node.rebuilt(slice(MOVED), ReportedState::default(), Stamp(7))
 }
 
 #[test]
@@ -106,10 +106,7 @@ fn work_that_began_before_a_release_does_not_undo_it() {
     node.store.ownership().release(&[slice(MOVED)].into()).unwrap();
     node.store.ownership().withdraw(&stale).unwrap();
     assert!(node.store.withdrawn().is_empty());
-    assert!(matches!(
-        node.store.ownership().rebuilt(slice(MOVED), &ReportedState::default(), Stamp(7)),
-        Err(Error::Invalid { .. })
-    ));
+    assert!(matches!(node.rebuilt(slice(MOVED), ReportedState::default(), Stamp(7)), Err(Error::Invalid { .. })));
     node.store.ownership().acquire(&BTreeMap::from([(slice(MOVED), 5)]), &BTreeMap::new()).unwrap();
     node.store.ownership().withdraw(&stale).unwrap();
     assert_eq!(*node.checked().store.withdrawn(), BTreeMap::from([(slice(MOVED), 4)]));

@@ -110,7 +110,7 @@ fn only_what_was_withdrawn_goes_and_is_kept_aside_once() {
     }
     let node = node.checked();
     // Nothing was logged since the start, and the log still holds what was told once.
-    node.store.ownership().rebuilt(slice(lost), &reported([1]), Stamp(7)).unwrap();
+    node.rebuilt(slice(lost), reported([1]), Stamp(7)).unwrap();
     let node = node.checked();
     assert_eq!(node.store.received_of(slice(lost)), *reported([1]).set());
     assert_eq!(node.read(read_partition(lost, Vec::new(), Direction::Forward)), []);
@@ -123,7 +123,7 @@ fn what_was_rebuilt_has_the_names_of_its_sources_and_none_of_its_own_from_before
     let node = node();
     withdraw(&node);
     clear(&node, &[], &Unpaced).unwrap();
-    node.store.ownership().rebuilt(slice(lost), &reported([1, 2]), Stamp(7)).unwrap();
+    node.rebuilt(slice(lost), reported([1, 2]), Stamp(7)).unwrap();
     let check = |node: &Node, names: &[(u32, u64)]| {
         let set = node.store.received_of(slice(lost));
         let has = |origin, sequence| set.contains(MutationId { origin: NodeId(origin), incarnation: 1, sequence });
@@ -217,7 +217,7 @@ fn a_withdrawal_survives_the_loss_of_power_at_every_call() {
         let run = || -> trefoil_model::Result<()> {
             node.store.ownership().withdraw(&BTreeMap::from([(slice(lost), 4)]))?;
             clear(&node, &[], &Unpaced)?;
-            node.store.ownership().rebuilt(slice(lost), &reported([1]), Stamp(7))
+            node.rebuilt(slice(lost), reported([1]), Stamp(7))
         };
         let done = run();
         drop(node.store);
@@ -265,7 +265,7 @@ fn snapshots_of_a_rebuild_outlast_it_and_displace_no_others() {
         node.store.snapshotter().expire_snapshots(now_us).map(|()| node.store.snapshots().whole.len()).unwrap()
     };
     assert_eq!((left_at(6_000_000), left_at(i64::MAX)), (3, 2));
-    node.store.ownership().rebuilt(slice(apart().0), &reported([1]), Stamp(0)).unwrap();
+    node.rebuilt(slice(apart().0), reported([1]), Stamp(0)).unwrap();
     assert_eq!(left_at(i64::MAX), 0);
 }
 

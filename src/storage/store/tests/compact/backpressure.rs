@@ -23,7 +23,7 @@ fn is_held_after(node: &mut Node, backpressure: &Backpressure, seconds: impl Int
 fn four_thousand_windows_are_no_backlog() {
     let (mut node, backpressure) = (windowed(), Backpressure::default());
     assert!(!is_held_after(&mut node, &backpressure, 0..4_000));
-    assert!(!backpressure.is_urgent() && !node.store.compaction_monitor().must_compact(0));
+    assert!(!backpressure.is_urgent() && backpressure.behind().is_empty());
     assert!(!node.store.compactor().compact_next(0, &Unpaced).unwrap());
     let mut node = node.restart();
     let status = node.store.compaction_monitor().compaction_status(0).tables.remove(0);
@@ -48,7 +48,7 @@ fn a_growing_backlog_holds_only_its_table_until_one_compaction_ends() {
         assert!(!is_held_after(&mut node, &backpressure, [1; OVERLAP_MAX]));
         assert!(backpressure.is_urgent() && backpressure.behind().is_empty());
         assert!(is_held_after(&mut node, &backpressure, [1]));
-        assert!(!backpressure.holds(OTHER) && node.store.compaction_monitor().must_compact(0));
+        assert!(!backpressure.holds(OTHER) && backpressure.behind().contains_key(&TABLE));
         assert!(node.store.compactor().compact_next(0, &Unpaced).unwrap());
         assert!(!is_held_after(&mut node, &backpressure, []));
     }
