@@ -17,18 +17,7 @@ pub use trefoil_cluster::requests::changes::{TIMESTAMP_AHEAD_MAX_US, WriteContex
 
 /// The mutation of `key` that makes these changes. Errors name the change by its index.
 pub fn mutation(context: &WriteContext<'_>, key: PartitionKey, changes: Vec<v1::Change>) -> Result<Mutation> {
-    mutation_at(context, context.stamp.seconds(), key, changes)
-}
-
-/// Like [`mutation`], but counts expiries and local deletion times from `now_s`. This is for HLC timestamps that run
-/// ahead of the clock.
-pub fn mutation_at(
-    context: &WriteContext<'_>,
-    now_s: i64,
-    key: PartitionKey,
-    changes: Vec<v1::Change>,
-) -> Result<Mutation> {
-    Ok(changes::build(context, now_s, key, resolve(changes, context.table)?)?)
+    Ok(changes::build(context, context.stamp.seconds(), key, resolve(changes, context.table)?)?)
 }
 
 /// Looks up the columns of these changes and validates their values. Errors name the change by its index.

@@ -61,12 +61,9 @@ pub enum Headings {
 }
 
 /// Checks a request against its table. Errors name ranges and keys by their index.
-pub fn read(request: ReadRequest, table: &Table) -> Result<ReadParts> {
-    read_with_warnings(request, table).map(|(parts, _)| parts)
-}
-
-/// As [`read`], with a warning for ranges that can select nothing because they end before they begin.
-pub fn read_with_warnings(request: ReadRequest, table: &Table) -> Result<(ReadParts, Vec<String>)> {
+///
+/// Also returns a warning for ranges that can select nothing because they end before they begin.
+pub fn read(request: ReadRequest, table: &Table) -> Result<(ReadParts, Vec<String>)> {
     let clustering = Clustering::new(table);
     let mut warnings = Vec::new();
     let targets = match request.target {

@@ -38,7 +38,7 @@ impl Real {
         LocalS3::make_bucket(directory.path(), "backups").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let credentials = Credentials { access_key: "key".to_owned(), secret_key: SECRET.to_owned() };
-        let server = LocalS3::serve(listener, directory.path(), &credentials, hook).unwrap();
+        let server = LocalS3::serve(listener, directory.path(), &credentials, hook, None).unwrap();
         let location = Location {
             endpoint: Some(server.endpoint()),
             region: "us-east-1".to_owned(),
@@ -171,7 +171,7 @@ async fn another_s3_behaves() {
         prefix: format!("suite-{:x}", rand::random::<u64>()),
         path_style: true,
     };
-    behaves(&S3::connect(location, limits()).await.unwrap()).await;
+    behaves(&S3::connect(location, limits(), None).await.unwrap()).await;
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ impl Store {
         };
         let credentials = Credentials { access_key: KEYS[0].to_owned(), secret_key: KEYS[1].to_owned() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = LocalS3::serve(listener, directory.path(), &credentials, Some(Arc::new(hook))).unwrap();
+        let server = LocalS3::serve(listener, directory.path(), &credentials, Some(Arc::new(hook)), None).unwrap();
         Store { server, deletes, _directory: directory }
     }
 

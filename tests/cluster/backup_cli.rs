@@ -151,7 +151,7 @@ async fn backups_are_mirrored(operator: &Operator) {
     let copy = LocalS3::make_bucket(directory.path(), "vault").unwrap().join("copy").join(&operator.cluster);
     let credentials = Credentials { access_key: "other".to_owned(), secret_key: "another-secret".to_owned() };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let vault = LocalS3::serve(listener, directory.path(), &credentials, None).unwrap();
+    let vault = LocalS3::serve(listener, directory.path(), &credentials, None, None).unwrap();
     let profile = "[second]\naws_access_key_id = other\naws_secret_access_key = another-secret\n";
     fs::write(operator.directory.path().join("credentials"), profile).unwrap();
     let to_vault = mirror(&vault.endpoint(), "vault --to-prefix copy/");

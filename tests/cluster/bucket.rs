@@ -36,7 +36,7 @@ impl Bucket {
         let hook: Arc<Mutex<Box<Hook>>> = Arc::new(Mutex::new(Box::new(|_| None)));
         let asked = hook.clone();
         let ask = Arc::new(move |request: &Request| (asked.lock().unwrap())(request));
-        let server = LocalS3::serve(listener, directory.path(), &credentials, Some(ask)).unwrap();
+        let server = LocalS3::serve(listener, directory.path(), &credentials, Some(ask), None).unwrap();
         Bucket { directory, server, hook }
     }
 

@@ -300,7 +300,7 @@ pub fn frame(data: &[u8]) {
 }
 
 pub fn block(data: &[u8]) {
-    if let Ok(body) = read_block(bytes(data), BLOCK_BYTES_MAX) {
+    if let Ok(body) = read_block(bytes(data), None, BLOCK_BYTES_MAX) {
         assert!(body.len() <= BLOCK_BYTES_MAX);
     }
 }

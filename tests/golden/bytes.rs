@@ -291,11 +291,11 @@ fn blocks_are_kept() {
     let mut stored = Vec::new();
     put_block(&mut stored, b"too short to shrink");
     let kept_stored = golden("block-stored", &stored);
-    assert_eq!(read_block(kept_stored, 64).expect("a block"), Bytes::from_static(b"too short to shrink"));
+    assert_eq!(read_block(kept_stored, None, 64).expect("a block"), Bytes::from_static(b"too short to shrink"));
 
     // Another release of the compressor may find other bytes; what it once found must stay readable.
     let body = b"three leaves, ".repeat(20);
     let mut packed = Vec::new();
     put_block(&mut packed, &body);
-    assert_eq!(read_block(kept("block-lz4", &packed), body.len()).expect("a block"), body);
+    assert_eq!(read_block(kept("block-lz4", &packed), None, body.len()).expect("a block"), body);
 }

@@ -123,7 +123,7 @@ fn zstd_blocks_are_read() {
     for (name, kind) in [("v4/block-zstd", 2), ("v4/block-transposed", 3)] {
         let block = kept(name, &[]);
         assert_eq!(block[0], kind);
-        assert_eq!(read_block(block, 1_000).expect("a block"), Bytes::from(rows.concat()));
+        assert_eq!(read_block(block, None, 1_000).expect("a block"), Bytes::from(rows.concat()));
     }
 }
 

@@ -27,7 +27,7 @@ fn scan(after_token: Option<i64>, up_to_token: Option<i64>) -> ReadRequest {
 }
 
 fn convert(request: ReadRequest) -> Result<ReadParts> {
-    read(request, &table())
+    read(request, &table()).map(|(parts, _)| parts)
 }
 
 fn key(c: i64, d: &str, table: &Table) -> ClusteringKey {

@@ -28,7 +28,7 @@ pub fn decompress(message: PeerMessage) -> Result<PeerMessage, String> {
         return Ok(message);
     }
     let malformed = |reason: &dyn std::fmt::Display| format!("a compressed message is malformed: {reason}");
-    let content = read_block(message.compressed, MESSAGE_BYTES_MAX).map_err(|error| malformed(&error))?;
+    let content = read_block(message.compressed, None, MESSAGE_BYTES_MAX).map_err(|error| malformed(&error))?;
     let content = PeerMessage::decode(content).map_err(|error| malformed(&error))?;
     if content.compressed.is_empty() { Ok(content) } else { Err(malformed(&"it is compressed twice")) }
 }

@@ -51,7 +51,7 @@ impl Archive {
     pub(crate) async fn drill_repository(&self) -> trefoil_s3::Result<Repository> {
         let store: Arc<dyn ObjectStore> = match &self.settings.bucket {
             Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
-                let client = Arc::new(S3::connect(location.clone(), limits.clone()).await?.patient());
+                let client = Arc::new(S3::connect(location.clone(), limits.clone(), None).await?.patient());
                 self.rates.limit_drill(&client);
                 client
             }

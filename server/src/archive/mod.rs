@@ -201,7 +201,7 @@ impl Archive {
 
         let (clients, traffic): ([Arc<dyn ObjectStore>; 3], _) = match &mut settings.bucket {
             Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
-                let s3 = S3::connect(location.clone(), limits.clone()).await?.with_encryption(encryption);
+                let s3 = S3::connect(location.clone(), limits.clone(), None).await?.with_encryption(encryption);
                 // The endpoint may come from this node's environment; clients that ask for the location need it too.
                 location.clone_from(s3.location());
                 let traffic = s3.traffic().clone();

@@ -41,7 +41,7 @@ pub(super) async fn serve(root: &Path, port: u16) -> Result<(LocalS3, ThreadRunt
         let on_stored: Arc<OnStored> = Arc::new(move |path: &str| drop(written.send(objects.join(path))));
         let entered = runtime.handle().enter();
         let listener = TcpListener::from_std(listener)?;
-        let server = LocalS3::serve_observed(listener, &root, &credentials, None, Some(on_stored))?;
+        let server = LocalS3::serve(listener, &root, &credentials, None, Some(on_stored))?;
         drop(entered);
         Ok((server, runtime))
     };

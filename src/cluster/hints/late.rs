@@ -10,8 +10,7 @@
 //! mutation is therefore void under its ID, however often it is sent. Yet after two failures, this hint may be the only
 //! copy of an acknowledged write.
 
-use trefoil_model::codec::CheckedRecord;
-use trefoil_model::{Result, Stamp};
+use trefoil_model::Result;
 use trefoil_storage::received::exchange::Whereabouts;
 
 /// The action to take for a hint that was rejected as too late.
@@ -25,14 +24,9 @@ pub enum Remedy {
     GiveUp,
 }
 
-/// Decides what to do with a record that a node rejected as too late. `next` is the HLC timestamp that a new mutation
-/// ID would get, and `lateness_s` is the lateness of the record's table.
-pub fn remedy(whereabouts: Whereabouts, record: &CheckedRecord, next: Stamp, lateness_s: u32) -> Result<Remedy> {
-    remedy_by(whereabouts, || record.may_be_named_at(next, lateness_s))
-}
-
-/// Like [`remedy`], but `allows_new_id` decides whether the record may get a new mutation ID.
-pub(crate) fn remedy_by(whereabouts: Whereabouts, allows_new_id: impl Fn() -> Result<bool>) -> Result<Remedy> {
+/// Decides what to do with a record that a node rejected as too late. `allows_new_id` says whether the record may get
+/// a new mutation ID.
+pub(crate) fn remedy(whereabouts: Whereabouts, allows_new_id: impl Fn() -> Result<bool>) -> Result<Remedy> {
     Ok(match whereabouts {
         Whereabouts::There | Whereabouts::Elsewhere => Remedy::Leave,
         Whereabouts::Nowhere if allows_new_id()? => Remedy::NameAnew,

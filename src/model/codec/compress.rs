@@ -173,18 +173,14 @@ fn put_compressed(out: &mut Vec<u8>, body: &[u8], below_bytes: usize) -> bool {
     length.is_some()
 }
 
-/// The body of a block, of at most `max_bytes`; stored bodies share the block's memory.
-pub fn read_block(block: Bytes, max_bytes: usize) -> Result<Bytes> {
-    read_block_with(block, None, max_bytes)
-}
-
 /// Whether a block can be read only with the dictionary of its SSTable.
 pub fn needs_dictionary(block: &[u8]) -> bool {
     block.first() == Some(&WITH_DICTIONARY)
 }
 
-/// Like `read_block`, for a block that may need a dictionary.
-pub fn read_block_with(block: Bytes, dictionary: Option<&Dictionary>, max_bytes: usize) -> Result<Bytes> {
+/// The body of a block, of at most `max_bytes`; stored bodies share the block's memory. `dictionary` is that of the
+/// block's SSTable, if it has one.
+pub fn read_block(block: Bytes, dictionary: Option<&Dictionary>, max_bytes: usize) -> Result<Bytes> {
     match Packed::read(&block, dictionary, max_bytes)? {
         Packed::Stored(body) => Ok(block.slice_ref(body)),
         Packed::Compressed(packed) => {
@@ -204,7 +200,7 @@ pub fn decompressed_bytes(block: &[u8]) -> usize {
     }
 }
 
-/// Like `read_block_with`, but replaces the contents of the existing buffer `body`.
+/// Like `read_block`, but replaces the contents of the existing buffer `body`.
 pub fn read_block_into(
     block: &[u8],
     dictionary: Option<&Dictionary>,

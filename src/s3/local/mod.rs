@@ -46,17 +46,8 @@ pub struct LocalS3 {
 
 impl LocalS3 {
     /// Serves `directory` on `listener`; each subdirectory is a bucket. Every request passes through `hook` first.
+    /// Each stored object is reported to `on_stored`.
     pub fn serve(
-        listener: TcpListener,
-        directory: &Path,
-        credentials: &Credentials,
-        hook: Option<Arc<Hook>>,
-    ) -> io::Result<LocalS3> {
-        LocalS3::serve_observed(listener, directory, credentials, hook, None)
-    }
-
-    /// As [`LocalS3::serve`], and reports each stored object to `on_stored`.
-    pub fn serve_observed(
         listener: TcpListener,
         directory: &Path,
         credentials: &Credentials,

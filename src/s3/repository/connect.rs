@@ -54,7 +54,7 @@ impl Connect {
             let own = own.clone();
             let finish = finish.clone();
             async move {
-                let client = S3::connect(location, limits).await?;
+                let client = S3::connect(location, limits, None).await?;
                 let Location { endpoint, bucket, .. } = client.location();
                 let own = own.filter(|(own, _)| (&own.endpoint, &own.bucket) == (endpoint, bucket));
                 let encryption = encryption.or(own.map(|(_, encryption)| encryption)).unwrap_or_default();

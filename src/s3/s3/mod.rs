@@ -87,13 +87,10 @@ impl S3 {
     /// `credential_process` or SSO, web identity, container or instance role), proxies from the environment, and the
     /// configured AWS endpoint if `location` names none. No request is made. Before the first write, the store is probed
     /// for conditional writes.
-    pub async fn connect(location: Location, limits: Limits) -> Result<S3> {
-        S3::connect_with_profile(location, limits, None).await
-    }
-
-    /// As [`S3::connect`]. With a `profile`, credentials come from that profile of the AWS configuration files alone,
-    /// even if the environment holds keys.
-    pub async fn connect_with_profile(mut location: Location, limits: Limits, profile: Option<&str>) -> Result<S3> {
+    ///
+    /// With a `profile`, credentials come from that profile of the AWS configuration files alone, even if the
+    /// environment holds keys.
+    pub async fn connect(mut location: Location, limits: Limits, profile: Option<&str>) -> Result<S3> {
         let environment = Environment::new(&location, profile);
         if location.endpoint.is_none() {
             location.endpoint = environment.endpoint(&location).await?;

@@ -1,5 +1,5 @@
 //! Credentials, endpoints and proxies from the environment. A process has one environment, so each case runs
-//! [`S3::connect_with_profile`] in a child process: this test binary again, with an argument that says what to do.
+//! [`S3::connect`] in a child process: this test binary again, with an argument that says what to do.
 
 use std::path::PathBuf;
 
@@ -22,11 +22,10 @@ fn argument(name: &str) -> Option<String> {
 /// request is made, because a fault would send it to AWS.
 async fn report() -> String {
     let limits = Limits { attempts: 2, ..super::limits() };
-    let store =
-        match S3::connect_with_profile(location(argument("endpoint")), limits, argument("profile").as_deref()).await {
-            Ok(store) => store,
-            Err(error) => return error.to_string(),
-        };
+    let store = match S3::connect(location(argument("endpoint")), limits, argument("profile").as_deref()).await {
+        Ok(store) => store,
+        Err(error) => return error.to_string(),
+    };
     let mut lines = vec![store.location().endpoint.clone().unwrap_or_else(|| "AWS".to_owned())];
     for _ in argument("endpoint").iter().flat_map(|_| 0..2) {
         lines

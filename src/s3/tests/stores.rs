@@ -389,7 +389,7 @@ async fn the_local_server_reports_each_stored_object() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let credentials = Credentials { access_key: "key".to_owned(), secret_key: SECRET.to_owned() };
     let root = real._directory.path().to_owned();
-    real.server = LocalS3::serve_observed(listener, &root, &credentials, None, Some(on_stored)).unwrap();
+    real.server = LocalS3::serve(listener, &root, &credentials, None, Some(on_stored)).unwrap();
     real.location.endpoint = Some(real.server.endpoint());
 
     let store = real.door(limits());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use trefoil_model::codec::compress::{Dictionary, decompressed_bytes, read_block_with};
+use trefoil_model::codec::compress::{Dictionary, decompressed_bytes, read_block};
 use trefoil_model::{Corrupt, Error, PartitionKey, ReadCost, Result, Token};
 use uuid::Uuid;
 
@@ -349,7 +349,7 @@ impl Sstable {
         bytes_max: usize,
     ) -> Result<Block> {
         let body = stored.slice_ref(self.checked_block(&stored, offset)?);
-        Block::decode(read_block_with(body, dictionary, bytes_max)?)
+        Block::decode(read_block(body, dictionary, bytes_max)?)
     }
 
     /// Verifies the checksum of the stored block from `offset`, and returns its body.

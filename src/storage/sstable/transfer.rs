@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil_model::codec::compress::{Dictionary, RATIO_MAX, needs_dictionary, put_block, read_block_with};
+use trefoil_model::codec::compress::{Dictionary, RATIO_MAX, needs_dictionary, put_block, read_block};
 use trefoil_model::codec::varint::{Reader, put_bytes};
 use trefoil_model::{Corrupt, Result, TokenRange};
 
@@ -199,7 +199,7 @@ impl Import {
 
     fn add_block(&mut self, body: Bytes, dictionary: Option<&Dictionary>) -> Result<()> {
         let bytes_max = body.len().saturating_mul(RATIO_MAX).min(BLOCK_BYTES_MAX);
-        let bytes = read_block_with(body.clone(), dictionary, bytes_max)?;
+        let bytes = read_block(body.clone(), dictionary, bytes_max)?;
         // Other small blocks are joined, because each costs an index entry and compresses badly.
         let is_kept = needs_dictionary(&body) || bytes.len() >= BLOCK_BYTES / 2;
         let block = Block::decode(bytes)?;

@@ -56,7 +56,7 @@ impl Bucket {
                 (server, format!("{}-{}", setup.swarm.seed, UNIX_EPOCH.elapsed().unwrap().as_micros()), None)
             }
             None => {
-                let server = LocalS3::serve(listen(any_port), &directory, &credentials, None).unwrap();
+                let server = LocalS3::serve(listen(any_port), &directory, &credentials, None, None).unwrap();
                 (server.address(), "world".to_owned(), Some(server))
             }
         };
@@ -139,6 +139,6 @@ impl Bucket {
             prefix: prefix.to_owned(),
             path_style: true,
         };
-        Box::new(S3::connect(location, Limits::default()).await.unwrap())
+        Box::new(S3::connect(location, Limits::default(), None).await.unwrap())
     }
 }

@@ -25,7 +25,7 @@ impl Deletions {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let (location, cluster) = self.bucket.locate(global).await?;
-        let store = S3::connect(location.clone(), Limits::default()).await?.patient();
+        let store = S3::connect(location.clone(), Limits::default(), None).await?.patient();
         let prefix = cluster.map(|cluster| format!("{cluster}/")).unwrap_or_default();
         let periods = store.destructions(&prefix).await.map_err(|error| explain(error, &location))?;
 

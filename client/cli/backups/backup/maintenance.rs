@@ -363,7 +363,7 @@ impl MirrorBackups {
     /// Connects to the mirror of one bucket.
     async fn open_target(&self, visit: &Visit, targets: &MirrorTargets<'_>) -> Result<(Arc<S3>, Location)> {
         let location = targets.of(visit.id);
-        let target = S3::connect_with_profile(location.clone(), self.limits(), self.to_profile.as_deref()).await?;
+        let target = S3::connect(location.clone(), self.limits(), self.to_profile.as_deref()).await?;
         let target = Arc::new(target.patient().with_encryption(targets.encryption.clone()));
         targets.link(visit, &Repository::new(target.clone(), visit.repository.cluster())).await?;
         Ok((target, location))

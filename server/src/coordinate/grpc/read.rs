@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use trefoil_cluster::coordinator::{PagingState, ResultRow};
 use trefoil_cluster::requests::{Allowance, Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_convert::answer::Projector;
-use trefoil_convert::read::{Metadata, ProjectionParts, read_with_warnings};
+use trefoil_convert::read::{Metadata, ProjectionParts, read};
 use trefoil_convert::{level, peer};
 use trefoil_model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
 use trefoil_proto::convert::value;
@@ -86,7 +86,7 @@ impl Arrival<'_> {
         let paging_state = std::mem::take(&mut request.paging_state);
         let page_rows = if request.page_rows == 0 { limits.page_rows_default } else { request.page_rows };
         let page_bytes = if request.page_bytes == 0 { u32::MAX } else { request.page_bytes };
-        let resolved = read_with_warnings(request, &table.table);
+        let resolved = read(request, &table.table);
         let (parts, warnings) = resolved.map_err(|detail| table::invalid(&table, detail))?;
 
         let mut read = ReadRequest {

@@ -308,7 +308,7 @@ impl LogChunk {
         }
 
         while reader.remaining() > 0 {
-            let block = read_block(reader.bytes()?, BLOCK_BYTES_MAX)?;
+            let block = read_block(reader.bytes()?, None, BLOCK_BYTES_MAX)?;
             let mut records = Reader::new(Kind::LogChunk.name(), block);
             while records.remaining() > 0 {
                 count += 1;

@@ -19,8 +19,9 @@ fn record(timestamp_s: i64) -> CheckedRecord {
 
 #[test]
 fn what_nobody_has_is_named_anew_unless_what_deleted_it_may_be_gone() {
-    let at_100_s =
-        |whereabouts, timestamp_s| remedy(whereabouts, &record(timestamp_s), Stamp(100_000_000), 40).unwrap();
+    let at_100_s = |whereabouts, timestamp_s| {
+        remedy(whereabouts, || record(timestamp_s).may_be_named_at(Stamp(100_000_000), 40)).unwrap()
+    };
     for timestamp_s in [10, 90] {
         assert_eq!(at_100_s(There, timestamp_s), Remedy::Leave);
         assert_eq!(at_100_s(Elsewhere, timestamp_s), Remedy::Leave);

@@ -291,7 +291,7 @@ pub(super) fn pack(mutations: &[Mutation]) -> Bytes {
 pub(super) fn unpack(block: Bytes) -> Result<Vec<Mutation>> {
     let bytes_max = block.len().saturating_mul(COMPRESSION_RATIO_MAX).min(UNPACKED_BYTES_MAX);
     let mut mutations = Vec::new();
-    for encoded in Vec::<Bytes>::from_wire(WHAT, read_block(block, bytes_max)?)? {
+    for encoded in Vec::<Bytes>::from_wire(WHAT, read_block(block, None, bytes_max)?)? {
         let MutationParts { table, key, deletion, static_row, rows: encoded_rows, ranges } = decode_mutation(encoded)?;
         let static_row = static_row.map(|row| row.decode()).transpose()?;
         let mut rows = Vec::new();

@@ -18,7 +18,7 @@ use trefoil_storage::received::exchange::Whereabouts;
 use super::Write;
 use crate::coordinator::{FailureReason, indices};
 use crate::hints::delivery::Outcome;
-use crate::hints::late::{Remedy, remedy_by};
+use crate::hints::late::{Remedy, remedy};
 use crate::hints::{Hint, Place, route};
 use crate::requests::Context;
 use crate::requests::host::Host;
@@ -152,7 +152,7 @@ impl<H: Host> Replicator<'_, '_, H> {
             let stamp = Stamp(host.catch_up().stamp_us(wall_us));
             // A revert repeats its own writes. With a new HLC timestamp, one could overrule the undo of that revert.
             let is_ordinary = hint.record.reversal().is_none();
-            remedy_by(whereabouts, || Ok(is_ordinary && state.allows_new_id(table, &hint.record, stamp)?))
+            remedy(whereabouts, || Ok(is_ordinary && state.allows_new_id(table, &hint.record, stamp)?))
                 .map_err(|_| Outcome::Unacceptable)
         };
 

@@ -33,13 +33,13 @@ proptest! {
 
     #[test]
     fn a_block_comes_back(body in vec(0..4u8, 0..600)) {
-        prop_assert_eq!(read_block(block(&body), body.len()).unwrap(), body);
+        prop_assert_eq!(read_block(block(&body), None, body.len()).unwrap(), body);
     }
 
     #[test]
     fn any_bytes_are_a_block_or_refused(kind in 0..3u8, rest in vec(any::<u8>(), 0..60)) {
         let bytes: Vec<u8> = [kind].into_iter().chain(rest).collect();
-        if let Ok(body) = read_block(bytes.into(), 4096) {
+        if let Ok(body) = read_block(bytes.into(), None, 4096) {
             prop_assert!(body.len() <= 4096);
         }
     }
@@ -71,8 +71,8 @@ fn what_does_not_shrink_is_stored() {
     let stored = block(&body);
     assert_eq!(stored[0], 0);
     assert_eq!(stored.len(), 3 + body.len());
-    assert_eq!(read_block(stored.clone(), 256).unwrap().as_ptr(), stored[3..].as_ptr(), "sliced, not copied");
-    refuses_damage(&stored, |bytes| read_block(bytes, 256).map(|body| block(&body).to_vec()));
+    assert_eq!(read_block(stored.clone(), None, 256).unwrap().as_ptr(), stored[3..].as_ptr(), "sliced, not copied");
+    refuses_damage(&stored, |bytes| read_block(bytes, None, 256).map(|body| block(&body).to_vec()));
 
     let repeated = block(&[7; 256]);
     assert_eq!(repeated[0], 1);
@@ -84,7 +84,7 @@ fn compressing_what_does_not_shrink_is_refused() {
     let body: Vec<u8> = (0..=255).collect();
     let mut block = vec![1, 0x80, 0x02];
     block.extend(lz4_flex::block::compress(&body));
-    let refusal = read_block(block.into(), 256).unwrap_err().to_string();
+    let refusal = read_block(block.into(), None, 256).unwrap_err().to_string();
     assert!(refusal.ends_with("the compressed block is not smaller than its content"), "{refusal}");
 }
 
@@ -93,7 +93,7 @@ fn a_length_beyond_the_maximum_is_refused_before_it_is_allocated() {
     let mut huge = vec![1];
     crate::codec::varint::put_varint(&mut huge, u64::MAX);
     huge.push(0);
-    let refusal = read_block(huge.into(), 1 << 20).unwrap_err().to_string();
+    let refusal = read_block(huge.into(), None, 1 << 20).unwrap_err().to_string();
     assert!(
         refusal.ends_with("uncompressed length 18446744073709551615 exceeds the limit of 1048576 bytes"),
         "{refusal}"
@@ -115,7 +115,7 @@ fn shrinks(compressor: &mut Compressor, body: &[u8]) -> bool {
     let mut out = vec![0xff];
     compressor.put(&mut out, body);
     let block = Bytes::from(out).slice(1..);
-    assert!(read_block(block.clone(), body.len()).unwrap() == body);
+    assert!(read_block(block.clone(), None, body.len()).unwrap() == body);
     block.len() < body.len()
 }
 

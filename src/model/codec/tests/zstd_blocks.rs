@@ -28,7 +28,7 @@ fn block(compressor: &mut Compressor, rows: &[Vec<u8>]) -> Vec<u8> {
 
     let mut out = Vec::new();
     compressor.put(&mut out, &body);
-    assert!(read_block(out.clone().into(), body.len()).unwrap() == body);
+    assert!(read_block(out.clone().into(), None, body.len()).unwrap() == body);
     out
 }
 
@@ -75,7 +75,7 @@ fn false_lengths_of_zstd_blocks_are_refused() {
         header.into_iter().for_each(|number| put_varint(&mut block, number));
         block.extend_from_slice(&frame);
 
-        let refusal = read_block(block.into(), 1 << 30).unwrap_err().to_string();
+        let refusal = read_block(block.into(), None, 1 << 30).unwrap_err().to_string();
         assert!(refusal.contains(words), "{words}: {refusal}");
     }
 }

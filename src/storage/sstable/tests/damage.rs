@@ -254,7 +254,7 @@ fn damaged(bytes: &[u8], decode: impl Fn(Bytes) -> Result<()>) -> usize {
 fn block_bodies(file: &Sstable) -> Vec<Bytes> {
     let bodies = file.block_extents().into_iter().map(|extent| {
         let stored = file.read_stored(extent.start..extent.end - 4).unwrap();
-        trefoil_model::codec::compress::read_block(stored, 1 << 20).unwrap()
+        trefoil_model::codec::compress::read_block(stored, None, 1 << 20).unwrap()
     });
     bodies.collect()
 }

@@ -169,7 +169,7 @@ pub fn serve(directory: &Path) -> Result<()> {
     let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
     let server = runtime.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        LocalS3::serve(listener, directory, &credentials, Some(Arc::new(count)))
+        LocalS3::serve(listener, directory, &credentials, Some(Arc::new(count)), None)
     })?;
     println!("{}", server.endpoint());
     for line in std::io::stdin().lines() {
