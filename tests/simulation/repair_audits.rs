@@ -136,7 +136,7 @@ impl Node {
         task.pins.iter().for_each(|slice| self.running().exchange.unpin(*slice));
         match task.work {
             Work::Driving(audit, started_us, compared) => {
-                let outcome = audit.finish(&self.state);
+                let (outcome, _) = audit.finish(&self.state);
                 check(sim, &outcome, started_us);
                 compared.into_iter().for_each(|slice| record_proof(sim, slice, &outcome));
             }

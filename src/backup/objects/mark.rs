@@ -181,15 +181,11 @@ fn has_all_nodes_of(newer: &Manifest, older: &Manifest) -> bool {
 
 impl Facts {
     /// The backups that are kept, and how: those that the retention rules keep, and those that a restore holds.
-    pub fn kept(&self, retention: &Retention, now: Stamp) -> BTreeMap<Uuid, Kept> {
-        self.kept_with_grace(retention, now, 0)
-    }
-
-    /// Like `kept`, but also keeps the backups whose manifest or hold was uploaded less than `grace_us` ago.
+    /// Also keeps the backups whose manifest or hold was uploaded less than `grace_us` ago.
     ///
     /// A node's clock dates a backup's cut and the bucket's clock dates its upload. The retention rules are applied to
     /// both dates, and a backup stays if either keeps it.
-    pub fn kept_with_grace(&self, retention: &Retention, now: Stamp, grace_us: i64) -> BTreeMap<Uuid, Kept> {
+    pub fn kept(&self, retention: &Retention, now: Stamp, grace_us: i64) -> BTreeMap<Uuid, Kept> {
         let dated = self
             .objects
             .iter()
@@ -218,10 +214,10 @@ impl Facts {
     }
 }
 
-/// The backups whose parts [`mark`] needs, besides those of [`Facts::kept_with_grace`]: the kept and the running ones.
+/// The backups whose parts [`mark`] needs, besides those kept for a grace period: the kept and the running ones.
 pub fn parts_of(facts: &Facts, retention: &Retention, now: Stamp) -> BTreeSet<Uuid> {
     let under_way = facts.intents.iter().filter(|intent| intent.may_complete(now)).map(|intent| intent.backup);
-    facts.kept(retention, now).into_keys().chain(under_way).collect()
+    facts.kept(retention, now, 0).into_keys().chain(under_way).collect()
 }
 
 /// Decides which objects are needed. No object that is younger than `grace_us` microseconds is reported as unneeded.

@@ -79,7 +79,7 @@ impl Needed {
         Needed {
             now,
             grace_us,
-            kept: facts.kept_with_grace(retention, now, grace_us),
+            kept: facts.kept(retention, now, grace_us),
             origins: BTreeSet::new(),
             horizon: None,
             newest: newest.map(|(_, backup)| backup),

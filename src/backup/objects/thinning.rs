@@ -31,12 +31,12 @@ pub(super) fn thin(
     now: Stamp,
     grace_us: i64,
 ) -> Option<Stamp> {
-    let mut recent = facts.kept_with_grace(&Retention { days: Some(log_days), ..Retention::default() }, now, grace_us);
+    let mut recent = facts.kept(&Retention { days: Some(log_days), ..Retention::default() }, now, grace_us);
     // A tag keeps no logs.
     recent.retain(|_, how| *how == Kept::Whole);
 
     let without_age = Retention { days: Some(0), ..retention.clone() };
-    let counted_or_tagged = facts.kept_with_grace(&without_age, now, grace_us);
+    let counted_or_tagged = facts.kept(&without_age, now, grace_us);
 
     let mut newest_first: Vec<&Manifest> = facts.manifests.iter().filter(|it| kept.contains_key(&it.backup)).collect();
     newest_first.cold_sort_by_key(|manifest| Reverse((manifest.cut, manifest.backup)));

@@ -1,7 +1,7 @@
 //! Changes old data while it is loaded: renumbers its columns, and leaves out what would harm live rows.
 //!
-//! The changes are fixed in the plan of the load (level 4), so all replicas, and every later restore that follows the
-//! load as an origin, get the same rows.
+//! The changes are fixed in the plan of the load, so all replicas, and every later restore that follows the load as an
+//! origin, get the same rows.
 //!
 //! **Invariant:** adapting SSTables, logs and origins one by one and merging the results equals adapting their merge.
 

@@ -100,13 +100,8 @@ impl TableCopies {
         read.any(|node| conflict.odd.contains(node))
     }
 
-    /// The SSTables that are merged for a vnode. Only their partitions in that vnode may be read.
-    pub fn files<'a>(&'a self, point: PointInTime<'a>, vnode: Vnode) -> impl Iterator<Item = &'a StoredFile> {
-        self.files_in(point, vnode, TokenRange::ALL)
-    }
-
-    /// The SSTables of a vnode that may hold a token of `range`.
-    pub fn files_in<'a>(
+    /// The SSTables of a vnode that may hold a token of `range`. Only their partitions in that vnode may be read.
+    pub fn files<'a>(
         &'a self,
         point: PointInTime<'a>,
         vnode: Vnode,

@@ -8,7 +8,7 @@ use trefoil_backup::restore::{
     has_records_through, resume, vnodes_in,
 };
 use trefoil_model::codec::EncodedRow;
-use trefoil_model::{Direction, Fragment, Merge, Result, ScanRange, Slice, Stream, Vnode};
+use trefoil_model::{Direction, Fragment, Merge, Result, ScanRange, Slice, Stream, TokenRange, Vnode};
 use trefoil_storage::sstable::{Access, FragmentStream, SstableMeta};
 use trefoil_storage::store::Store;
 
@@ -108,7 +108,7 @@ impl<'a> Task<'a> {
         let (bits, mut merges) = (point.state.ring().vnode_bits(), VecDeque::new());
         for range in load.ranges(group) {
             for vnode in vnodes_in(bits, range) {
-                let scans = load.copies.files(point, vnode).map(|file| {
+                let scans = load.copies.files(point, vnode, TokenRange::ALL).map(|file| {
                     let scan = ScanRange { after: None, tokens: both(bits.range(vnode), range) };
                     bucket.sstable(file)?.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)
                 });

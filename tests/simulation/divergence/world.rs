@@ -282,7 +282,7 @@ impl World {
         match task.work {
             Work::Driving(audit) => {
                 self.extent = audit.extent();
-                let (outcome, entry) = audit.finish_with_entry(&self.state);
+                let (outcome, entry) = audit.finish(&self.state);
                 entry.iter().for_each(|entry| self.commit(entry));
                 self.proposed = entry;
                 return Some(outcome);

@@ -134,7 +134,7 @@ impl Auditor {
 
     /// Records the conflicts between replicas that have appeared or ended. If that fails, the next audit does it.
     async fn finish(&self, audit: Audit) -> AuditOutcome {
-        let (outcome, entry) = audit.finish_with_entry(&self.cluster.state());
+        let (outcome, entry) = audit.finish(&self.cluster.state());
         if let Some(entry) = entry
             && let Err(error) = self.cluster.log.propose(entry, PROPOSE_TIMEOUT).await
         {

@@ -155,7 +155,7 @@ fn an_old_backup_of_a_table_stays_without_the_logs_after_it() {
     assert_eq!(unneeded(&facts, &newest(1)), as_by_a_tag);
 
     // Until the count of full backups is reached, their logs would be kept too.
-    assert_eq!(facts.kept(&newest(2), NOW).into_values().collect::<Vec<_>>(), [Kept::Whole; 2]);
+    assert_eq!(facts.kept(&newest(2), NOW, 0).into_values().collect::<Vec<_>>(), [Kept::Whole; 2]);
 }
 
 #[test]

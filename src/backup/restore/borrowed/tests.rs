@@ -14,7 +14,7 @@ use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{
     ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, Direction, Durability,
     Identity, KeyspaceId, LiveColumns, Merge, Mutation, MutationId, NodeId, ScanRange, Slice, Stamp, Table, TableId,
-    TableOptions, Timestamps, Type, Vnode, VnodeBits,
+    TableOptions, Timestamps, TokenRange, Type, Vnode, VnodeBits,
 };
 use trefoil_storage::commitlog::{Logged, Position};
 use trefoil_storage::compaction::Unpaced;
@@ -286,7 +286,7 @@ impl World {
         }
         let mut streams: Vec<FragmentStream> = Vec::new();
         streams.extend(memtable.partition(&partition_key(self.partition), &all, Direction::Forward).unwrap());
-        for file in copies.files(point, self.vnode()) {
+        for file in copies.files(point, self.vnode(), TokenRange::ALL) {
             let (vfs, path) = (MemoryVfs::new(), Path::new("/bucket/object"));
             vfs.create_dir(Path::new("/bucket")).unwrap();
             vfs.create(path).unwrap().write_at(&self.objects[&file.key()], 0).unwrap();

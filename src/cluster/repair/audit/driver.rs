@@ -157,13 +157,9 @@ impl Audit {
         }
     }
 
-    /// The outcome, judged by the latest metadata.
-    pub fn finish(self, state: &ClusterState) -> AuditOutcome {
-        self.finish_with_entry(state).0
-    }
-
-    /// Like `finish`, and also returns the entry to propose if conflicts between the replicas have appeared or ended.
-    pub fn finish_with_entry(mut self, state: &ClusterState) -> (AuditOutcome, Option<Entry>) {
+    /// The outcome, judged by the latest metadata, and the entry to propose if conflicts between the replicas have
+    /// appeared or ended.
+    pub fn finish(mut self, state: &ClusterState) -> (AuditOutcome, Option<Entry>) {
         self.close_cases();
 
         let absent = self.outcome.absent.first_key_value();

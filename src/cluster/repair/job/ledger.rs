@@ -5,8 +5,7 @@
 //! repair-progress    TRFLRPR1 | frame (codec/frame.rs, salt 3) around the ledgers of the open jobs
 //! ```
 //!
-//! From level 6 a ledger has an extent. Extents follow the released form of a file or an answer, and only if they are
-//! not empty.
+//! A ledger has an extent. Extents follow the released form of a file or an answer, and only if they are not empty.
 
 use std::collections::BTreeMap;
 

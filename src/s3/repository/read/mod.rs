@@ -323,7 +323,7 @@ impl TableAt {
     ) -> Result<Vec<FragmentStream>> {
         let tokens = both(self.bits().range(vnode), range);
         let mut sources = Vec::new();
-        for file in self.copies.files_in(self.moment.point(), vnode, range) {
+        for file in self.copies.files(self.moment.point(), vnode, range) {
             let Some(sstable) = self.unless_lost(file)? else { continue };
             sources.extend(self.scan(file, &sstable, tokens)?);
             open.insert(file.meta.id, sstable);

@@ -100,7 +100,7 @@ impl TableAt {
         let point = self.moment.point();
         let mut files = BTreeMap::new();
         for vnode in vnodes_in(self.bits(), TokenRange::ALL) {
-            for file in self.copies.files_in(point, vnode, TokenRange::ALL) {
+            for file in self.copies.files(point, vnode, TokenRange::ALL) {
                 files.insert(file.meta.id, file);
             }
         }
