@@ -8,7 +8,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use trefoil_meta::metadata::Level;
 use trefoil_server::allocator;
-use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
+use trefoil_server::dev::{self, DevOptions, WanCommand};
 use trefoil_server::recover::RecoverCommand;
 use trefoil_server::serve::{self, ServeOptions, StopWhen};
 use trefoil_server::version::COMMIT;
@@ -50,8 +50,6 @@ enum Command {
     Dev {
         #[command(flatten)]
         options: DevOptions,
-        #[command(flatten)]
-        extra: ExtraOptions,
         #[command(subcommand)]
         command: Option<DevCommand>,
     },
@@ -94,10 +92,10 @@ fn main() -> ExitCode {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
             serve::serve(&options, stop_when).map_err(|error| error.to_string())
         }
-        Command::Dev { options, command: Some(DevCommand::Wan(wan)), .. } => {
+        Command::Dev { options, command: Some(DevCommand::Wan(wan)) } => {
             wan.run(&options.dir).map_err(|error| error.to_string())
         }
-        Command::Dev { options, extra, command: None } => dev::run(&options, &extra).map_err(|error| error.to_string()),
+        Command::Dev { options, command: None } => dev::run(&options).map_err(|error| error.to_string()),
         Command::Recover { accept_loss, command } => command.run(accept_loss).map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),
     };

@@ -153,7 +153,7 @@ impl Cluster {
         let ready = tokio::select! {
             ready = self.set_up(setup) => ready,
             _ = signals.next_signal() => {
-                if !setup.prints_json {
+                if !setup.options.json {
                     return self.stop(setup).await;
                 }
                 Err(refusal(&setup.options.dir, "a signal or the end of standard input stopped it before it was ready"))
@@ -249,7 +249,7 @@ impl Cluster {
 
     /// Stops the children that are left.
     async fn stop(mut self, setup: &Setup) -> Result<(), DevError> {
-        if setup.is_temporary {
+        if setup.options.temporary {
             // The data is about to be removed, so the nodes need not drain their clients or flush.
             for child in &self.children {
                 child.act(Action::Kill).await;

@@ -87,6 +87,7 @@ static IS_QUIET: AtomicBool = AtomicBool::new(false);
 
 /// The command line of `trefoild dev`.
 #[derive(Debug, Clone, Args)]
+#[cfg_attr(test, derive(Default))]
 pub struct DevOptions {
     /// Directory for the settings, logs and data of all nodes.
     #[arg(long, global = true, value_name = "DIR", default_value = "trefoil-dev")]
@@ -104,11 +105,6 @@ pub struct DevOptions {
     /// Load 3,007 sample flights into the table demo.flights.
     #[arg(long)]
     pub demo: bool,
-}
-
-/// The options of `trefoild dev` beside [`DevOptions`], whose fields are fixed.
-#[derive(Debug, Clone, Default, Args)]
-pub struct ExtraOptions {
     /// Region of all nodes, such as the datacenter that a Cassandra schema names. Fixed at the first start [default:
     /// local]
     #[arg(long, value_name = "NAME", value_parser = region_name)]
@@ -305,59 +301,55 @@ pub enum DevError {
 }
 
 /// Runs a cluster until a signal stops it.
-pub fn run(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevError> {
-    IS_QUIET.store(extra.json, Ordering::Relaxed);
-    let schemas = extra.schema.iter().map(|path| SchemaFile::read(path)).collect::<Result<Vec<_>, _>>()?;
+pub fn run(options: &DevOptions) -> Result<(), DevError> {
+    IS_QUIET.store(options.json, Ordering::Relaxed);
+    let schemas = options.schema.iter().map(|path| SchemaFile::read(path)).collect::<Result<Vec<_>, _>>()?;
 
     let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = built.map_err(io_error("start the threads of", &program()))?;
     // The handlers are installed before a temporary directory exists, so that no signal leaves it behind.
     let signals = runtime.block_on(async { StopSignals::take_over() });
     let signals = signals.map_err(io_error("install the signal handlers of", &program()))?;
-    if extra.until_input_ends {
+    if options.until_input_ends {
         std::thread::spawn(stop_at_end_of_input);
     }
     // Reserved ports take file descriptors, and each connection through a proxy takes two.
     crate::descriptors::raise_limit();
 
-    let dir = if extra.temporary { directory::create_temporary()? } else { directory::absolute(&options.dir)? };
-    let result = runtime.block_on(launch(DevOptions { dir: dir.clone(), ..options.clone() }, extra, schemas, signals));
-    if extra.temporary {
+    let dir = if options.temporary { directory::create_temporary()? } else { directory::absolute(&options.dir)? };
+    let result = runtime.block_on(launch(DevOptions { dir: dir.clone(), ..options.clone() }, schemas, signals));
+    if options.temporary {
         return result.and(std::fs::remove_dir_all(&dir).map_err(io_error("remove", &dir)));
     }
     result
 }
 
 /// Locks the directory, reserves the ports, writes the settings, and runs the nodes.
-async fn launch(
-    mut options: DevOptions,
-    extra: &ExtraOptions,
-    mut schemas: Vec<SchemaFile>,
-    signals: StopSignals,
-) -> Result<(), DevError> {
+async fn launch(mut options: DevOptions, mut schemas: Vec<SchemaFile>, signals: StopSignals) -> Result<(), DevError> {
     let directory = options.dir.clone();
     let asked = Shape::new(&options)?;
-    let regions = Regions::resolve(&directory, extra, asked.nodes())?;
+    let regions = Regions::resolve(&directory, &options, asked.nodes())?;
     let founders = asked.nodes() * regions.as_ref().map_or(1, |regions| regions.names.len() as u32);
     asked.check_ports(founders)?;
 
     let _lock = directory::lock(&directory)?;
     let earlier = Shape::load(&directory)?;
     let is_new = earlier.is_none();
-    let _reservation = choose_port(&mut options, earlier, founders + u32::from(extra.spares))?;
-    let shape = Shape::new(&options)?.with_tls(extra.tls).with_vnodes(extra.vnodes);
+    let nodes = founders + u32::from(options.spares);
+    let _reservation = choose_port(&mut options, earlier, nodes)?;
+    let shape = Shape::new(&options)?.with_tls(options.tls).with_vnodes(options.vnodes);
     shape.check(&directory)?;
 
-    let mut all = lay_out(&directory, shape, regions.as_ref(), extra)?;
+    let mut all = lay_out(&directory, shape, regions.as_ref(), &options)?;
     let linked = regions.clone().map(|regions| regions.with_nodes(&directory, &all)).transpose()?;
 
     let marks = Marks::set(&all);
     let explain = |error| explain_conflict(error, &directory, marks.overlap(), is_new);
     all.iter().filter(|place| !place.is_removed()).try_for_each(Place::ports_are_free).map_err(explain)?;
     let stores = Stores::start(&directory, options.port, &all).await.map_err(explain)?;
-    cql::assign(&mut all, options.port, extra.cql_port)?;
-    if extra.expose {
-        expose::first_node(&mut all, extra.tls);
+    cql::assign(&mut all, options.port, options.cql_port)?;
+    if options.expose {
+        expose::first_node(&mut all, options.tls);
     }
 
     // Nothing is recorded before this point, so a refused start can be repeated with other ports. The regions come
@@ -369,12 +361,12 @@ async fn launch(
     let (places, spares) = all.split_at(founders as usize);
     all.iter().filter(|place| !place.is_removed()).try_for_each(|place| place.write_settings(&shape, places))?;
     spares::save(&directory, spares)?;
-    let access = extra.tls.then(|| tls::prepare(&directory, shape::CLUSTER, founders)).transpose()?;
+    let access = options.tls.then(|| tls::prepare(&directory, shape::CLUSTER, founders)).transpose()?;
 
-    let (links, _wan_control) = start_links(&directory, linked, &all, extra.chaos).await?;
+    let (links, _wan_control) = start_links(&directory, linked, &all, options.chaos).await?;
     let (_chaos_control, chaos) = chaos::listen(&directory).await?;
     schemas.retain(|file| !file.is_applied(&directory));
-    let setup = Setup { options, schemas, is_new, is_temporary: extra.temporary, prints_json: extra.json };
+    let setup = Setup { options, schemas, is_new };
     Cluster::new(access, links, all, stores).run(&setup, signals, chaos).await
 }
 
@@ -399,17 +391,17 @@ fn lay_out(
     directory: &Path,
     shape: Shape,
     regions: Option<&Regions>,
-    extra: &ExtraOptions,
+    options: &DevOptions,
 ) -> Result<Vec<Place>, DevError> {
     let mut all = match regions {
         Some(regions) => shape.places_in(directory, &regions.names),
         None => {
             let mut places = shape.places(directory);
-            shape::settle_region(directory, &mut places, extra.region.as_deref())?;
+            shape::settle_region(directory, &mut places, options.region.as_deref())?;
             places
         }
     };
-    let spares = spares::resolve(directory, shape, &all, extra)?;
+    let spares = spares::resolve(directory, shape, &all, options)?;
     all.extend(spares);
 
     if regions.is_some_and(|regions| regions.bucket_per_region) {
@@ -418,7 +410,7 @@ fn lay_out(
         stores::assign_per_region(&mut all);
     }
 
-    if extra.chaos && all.len() > regions::NODES_MAX {
+    if options.chaos && all.len() > regions::NODES_MAX {
         let reason = format!("with --chaos a cluster has at most {} nodes, not {}", regions::NODES_MAX, all.len());
         return Err(refusal(directory, &reason));
     }

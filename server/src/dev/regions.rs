@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::shape::Place;
-use super::{DevError, ExtraOptions, io_error};
+use super::{DevError, DevOptions, io_error};
 
 const FILE: &str = "regions.toml";
 
@@ -43,7 +43,7 @@ impl Regions {
     /// The regions that the options and an earlier start agree on; `None` for a cluster in one region.
     pub(super) fn resolve(
         directory: &Path,
-        options: &ExtraOptions,
+        options: &DevOptions,
         nodes_per_region: u32,
     ) -> Result<Option<Regions>, DevError> {
         let refuse = |reason: String| io_error("start a cluster in", directory)(io::Error::other(reason));

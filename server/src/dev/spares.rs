@@ -13,7 +13,7 @@ use trefoil_proto::v1::join_tokens_client::JoinTokensClient;
 
 use super::connection::request;
 use super::shape::{Place, Shape};
-use super::{DevError, ExtraOptions, RETRY_PAUSE, START_TIMEOUT, io_error};
+use super::{DevError, DevOptions, RETRY_PAUSE, START_TIMEOUT, io_error};
 
 const FILE: &str = "spares.toml";
 
@@ -39,7 +39,7 @@ pub(super) fn resolve(
     directory: &Path,
     shape: Shape,
     founders: &[Place],
-    options: &ExtraOptions,
+    options: &DevOptions,
 ) -> Result<Vec<Place>, DevError> {
     let file = directory.join(FILE);
     let parse = |text: String| toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()));

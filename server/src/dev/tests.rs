@@ -12,7 +12,7 @@ use super::*;
 use crate::config::Config;
 
 fn options(zones: u16, nodes_per_zone: u16, port: u16) -> DevOptions {
-    DevOptions { dir: PathBuf::new(), zones, nodes_per_zone, port, demo: false }
+    DevOptions { zones, nodes_per_zone, port, ..DevOptions::default() }
 }
 
 #[test]

@@ -18,15 +18,13 @@ pub(in crate::dev) struct Setup {
     pub schemas: Vec<SchemaFile>,
     /// Whether this is the first start in the directory.
     pub is_new: bool,
-    pub is_temporary: bool,
-    pub prints_json: bool,
 }
 
 impl Cluster {
     pub(super) async fn set_up(&mut self, setup: &Setup) -> Result<(), DevError> {
         let options = &setup.options;
         self.start().await?;
-        if setup.prints_json || !setup.schemas.is_empty() {
+        if options.json || !setup.schemas.is_empty() {
             self.until_usable(setup).await?;
         }
 
@@ -44,7 +42,7 @@ impl Cluster {
         if options.demo {
             say(&demo::run(&self.channel()).await?);
         }
-        if setup.prints_json {
+        if options.json {
             print(&self.to_json(&options.dir).to_string());
             return Ok(());
         }
