@@ -38,7 +38,7 @@ impl Identity {
         let (Identity::Certificate { role: name, .. } | Identity::Password { role: name, .. }) = self else {
             return Ok(None);
         };
-        let Some(rights) = state.rights(name) else {
+        let Some(rights) = state.roles().rights(name) else {
             return Err(Denial::Unauthenticated(format!("role {name} has been dropped")));
         };
 

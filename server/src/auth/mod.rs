@@ -105,7 +105,7 @@ impl Auth {
         self.open_audit_log()?;
 
         let state = log.state();
-        let has_admin = state.roles().any(|(name, _)| can_administer(&state, name));
+        let has_admin = state.roles().iter().any(|(name, _)| can_administer(&state, name));
         if self.is_required() && self.settings.superusers.is_empty() && !has_admin {
             tracing::warn!(
                 "nobody can administer this node: no role has the admin right, and auth.superusers is empty"
@@ -165,7 +165,8 @@ impl Auth {
             (Some(Login::Password { role, password }), _) => {
                 let identified = self.log_in(remote, &role, password).await;
                 // A name that is no role may be a password in the wrong field, so it is not recorded.
-                let is_known = identified.is_err() && self.state().is_ok_and(|state| state.role(&role).is_some());
+                let is_known =
+                    identified.is_err() && self.state().is_ok_and(|state| state.roles().get(&role).is_some());
                 ("password", is_known.then(|| role.into()), identified)
             }
             (None, None | Some(Subject::Client(_))) if remote.has_join_issuer() => {
@@ -209,7 +210,7 @@ impl Auth {
     }
 
     async fn log_in(&self, remote: &Remote, role: &str, password: Secret) -> Result<Identity, Denial> {
-        let stored = self.state()?.role(role).and_then(|role| role.password().cloned());
+        let stored = self.state()?.roles().get(role).and_then(|role| role.password().cloned());
         let is_right = self.passwords.verify(remote.address, role, password, stored.as_ref()).await?;
         match stored {
             Some(stored) if is_right => self.accept(Identity::Password { role: role.into(), hash: stored }),
@@ -221,7 +222,7 @@ impl Auth {
         if self.is_superuser(name) {
             return Ok(Identity::Superuser(name.clone()));
         }
-        if self.state()?.role(name).is_none() {
+        if self.state()?.roles().get(name).is_none() {
             let text = format!("the certificate names {name:?}, which is not a role; see `trefoil role list`");
             return Err(Denial::Unauthenticated(text));
         }
@@ -230,7 +231,7 @@ impl Auth {
     }
 
     fn is_outdated(&self, name: &str, remote: &Remote) -> bool {
-        self.state().is_ok_and(|state| state.role(name).is_some_and(|role| role.is_outdated(issued_s(remote))))
+        self.state().is_ok_and(|state| state.roles().get(name).is_some_and(|role| role.is_outdated(issued_s(remote))))
     }
 
     /// Refuses an identity that its role does not allow.
@@ -259,7 +260,10 @@ fn issued_s(remote: &Remote) -> i64 {
 }
 
 fn can_administer(state: &ClusterState, role: &str) -> bool {
-    state.rights(role).is_some_and(|it| it.role().login() != Some(false) && it.may(Right::Admin, Object::Cluster))
+    state
+        .roles()
+        .rights(role)
+        .is_some_and(|it| it.role().login() != Some(false) && it.may(Right::Admin, Object::Cluster))
 }
 
 fn unauthenticated(text: &str) -> Denial {

@@ -65,7 +65,7 @@ pub(super) async fn follow(
     loop {
         let peer = match tokio::time::timeout(timing.pull, heard.recv()).await {
             Ok(Some((_, epoch))) if epoch <= held.state().epoch() => continue,
-            Ok(Some((peer, epoch))) if held.state().is_or_becomes_voter(held.me()) => {
+            Ok(Some((peer, epoch))) if held.state().voter_sets().includes(held.me()) => {
                 // Raft is likely to deliver the entries in a moment.
                 tokio::time::sleep(timing.heartbeat * 2).await;
                 if epoch <= held.state().epoch() {
@@ -103,7 +103,7 @@ pub(super) async fn follow_retired(held: Arc<Held>, rpc: Arc<dyn PeerRpc>, timin
 /// Merges the types of former columns from all voters that answer within `patience`.
 pub(super) async fn learn_retired(held: &Arc<Held>, rpc: &dyn PeerRpc, patience: Duration) {
     let mut voters = peers(held);
-    voters.retain(|peer| held.state().is_or_becomes_voter(*peer));
+    voters.retain(|peer| held.state().voter_sets().includes(*peer));
     join_all(voters.into_iter().map(|voter| fetch_retired(held, rpc, voter, patience))).await;
 }
 

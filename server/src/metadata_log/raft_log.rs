@@ -107,7 +107,7 @@ impl RaftLog {
     /// Starts or stops Raft if the state calls for it. If so, returns whether Raft runs now.
     pub(super) async fn switch_role(self: &Arc<Self>) -> Result<Option<bool>> {
         let _switching = self.tasks.lock().await;
-        let votes = self.held.state().is_or_becomes_voter(self.id());
+        let votes = self.held.state().voter_sets().includes(self.id());
         match (votes, self.voter.load_full()) {
             (true, None) => self.voter.store(Some(Arc::new(Voter::start(self).await?))),
             (false, Some(_)) => self.stop_voting().await,

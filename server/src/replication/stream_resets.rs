@@ -28,7 +28,7 @@ pub(crate) async fn request(
     is_chosen: &(dyn Fn(&Keyspace, Vnode) -> bool + Sync),
 ) -> Result<(), ProposeError> {
     let state = log.state();
-    let keyspaces: BTreeSet<KeyspaceId> = state.change_streams().map(|(_, stream)| stream.keyspace()).collect();
+    let keyspaces: BTreeSet<KeyspaceId> = state.change_streams().iter().map(|(_, stream)| stream.keyspace()).collect();
 
     let mut vnodes = BTreeSet::new();
     for keyspace in state.schema().keyspaces().filter(|keyspace| keyspaces.contains(&keyspace.id)) {

@@ -67,7 +67,7 @@ pub fn rewind_of_pin(name: &str) -> Option<Uuid> {
 
 /// Whether a pin of this age is no longer needed.
 pub fn has_pin_expired(rewind: Uuid, age_us: i64, state: &ClusterState) -> bool {
-    match state.rewind(rewind) {
+    match state.rewinds().get(rewind) {
         None => age_us > UNUSED_PIN_US,
         Some((_, RewindPhase::Loading)) => false,
         Some((_, RewindPhase::Cancelled)) => true,

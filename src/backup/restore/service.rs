@@ -42,17 +42,17 @@ impl Service<'_> {
     /// The roles that this cluster lacks, the grants and memberships, and the revoked certificates.
     pub fn roles(&self) -> ServiceChanges {
         let mut changes = ServiceChanges::default();
-        for (name, role) in self.source.roles() {
+        for (name, role) in self.source.roles().iter() {
             self.add_role(&mut changes, name, role);
             self.add_certificates(&mut changes, name, role);
             self.add_grants(&mut changes, name, role);
         }
 
         // Only now do all roles exist. They form no cycle, because no existing role becomes a member.
-        for (name, role) in self.source.roles() {
+        for (name, role) in self.source.roles().iter() {
             for granted in role.member_of() {
                 let text = format!("role {granted} for role {name}");
-                match self.here.role(name) {
+                match self.here.roles().get(name) {
                     Some(existing) if existing.member_of().any(|own| own == granted) => {}
                     Some(_) => changes.skipped.push(format!(
                         "{text}: the role exists without it; use `trefoil role add-member {granted} {name}`"
@@ -70,7 +70,7 @@ impl Service<'_> {
     }
 
     fn add_role(&self, changes: &mut ServiceChanges, name: &str, role: &Role) {
-        let Some(existing) = self.here.role(name) else {
+        let Some(existing) = self.here.roles().get(name) else {
             // If someone creates the role first, the whole entry is refused.
             let password = role.password().cloned();
             let if_not_exists = false;
@@ -92,7 +92,7 @@ impl Service<'_> {
     /// A restored role accepts the certificates that it accepted in the backup, although it was dropped since.
     fn add_certificates(&self, changes: &mut ServiceChanges, name: &str, role: &Role) {
         let wanted = role.outdated_s();
-        if let Some(existing) = self.here.role(name) {
+        if let Some(existing) = self.here.roles().get(name) {
             if existing.outdated_s() > wanted {
                 changes.skipped.push(format!(
                     "the certificates of role {name}: it was dropped and created again; unless a key has leaked, use \
@@ -120,7 +120,7 @@ impl Service<'_> {
                 continue;
             };
             let grant = Permit { permission: grant.permission, scope };
-            match self.here.role(name) {
+            match self.here.roles().get(name) {
                 Some(existing) if existing.holds(&grant) => {}
                 Some(_) if !self.is_created(&grant.scope) => {
                     changes.skipped.push(format!("{grant} for role {name}: the role exists without it"));
@@ -156,7 +156,10 @@ impl Service<'_> {
 
         let outdated = self.here.outdated_certificates();
         for (name, at_s) in self.source.outdated_certificates() {
-            if self.here.role(name).is_none() && self.source.role(name).is_none() && outdated.get(name) < Some(&at_s) {
+            if self.here.roles().get(name).is_none()
+                && self.source.roles().get(name).is_none()
+                && outdated.get(name) < Some(&at_s)
+            {
                 changes.restored.push(format!("the revocation of the certificates of the dropped role {name}"));
                 changes.entries.push(Entry::Certificates(CertificateChange::Outdate { role: name.to_owned(), at_s }));
             }
@@ -171,7 +174,7 @@ impl Service<'_> {
         let own = self.here.traffic_limits();
         for (subject, quota) in &old.quotas {
             let mapped = match subject {
-                Subject::Role(name) if !with_roles && self.here.role(name).is_none() => None,
+                Subject::Role(name) if !with_roles && self.here.roles().get(name).is_none() => None,
                 Subject::Table(keyspace, table) => {
                     self.table(keyspace, table).map(|table| Subject::Table(keyspace.clone(), table))
                 }

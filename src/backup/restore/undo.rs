@@ -177,9 +177,9 @@ impl UndoPlan {
         };
 
         let mut orphaned = Vec::new();
-        for (name, role) in before.roles() {
+        for (name, role) in before.roles().iter() {
             let removed = role.permits().filter(was_removed);
-            let Some(present) = here.role(name) else {
+            let Some(present) = here.roles().get(name) else {
                 orphaned.extend(removed.map(|grant| format!("role {name}: {grant}")));
                 continue;
             };

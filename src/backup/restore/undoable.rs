@@ -72,7 +72,7 @@ impl Reached {
                 // The table is newer than the archived metadata. Unless it was loaded, all its data will be in the
                 // logs.
                 None => {
-                    let mut rewound = begun.rewinds().iter().flat_map(|(other, _)| &other.tables);
+                    let mut rewound = begun.rewinds().all().iter().flat_map(|(other, _)| &other.tables);
                     loaded_at.is_some() || rewound.any(|other| other.new == *old)
                 }
             };

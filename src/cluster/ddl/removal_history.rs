@@ -38,8 +38,8 @@ impl RemovalHistory {
             return;
         }
 
-        self.switches.retain(|id, _| state.rewind(*id).is_some());
-        for (rewind, _) in state.rewinds().iter().filter(|(_, phase)| *phase == RewindPhase::Complete) {
+        self.switches.retain(|id, _| state.rewinds().get(*id).is_some());
+        for (rewind, _) in state.rewinds().all().iter().filter(|(_, phase)| *phase == RewindPhase::Complete) {
             self.switches.entry(rewind.id).or_insert(epoch);
         }
 

@@ -48,7 +48,7 @@ impl Outlook {
         let replaced = || FeedError::Unavailable("the table was just dropped or truncated; try again".to_owned());
         let table = state.schema().table(id).ok_or_else(replaced)?;
         let keyspace = state.schema().keyspace(table.keyspace).ok_or_else(replaced)?;
-        let Some(stream) = state.change_stream(id).cloned() else {
+        let Some(stream) = state.change_streams().get(id).cloned() else {
             let name = format!("{}.{}", keyspace.name, table.name);
             let advice = format!("turn it on with `ALTER TABLE {name} WITH changes_kept_s = 86400`");
             return Err(FeedError::Off(format!("table {name} has no change stream; {advice}")));

@@ -40,7 +40,7 @@ struct HeldSet {
 impl Readiness {
     /// Whether any stream waits for node `own`.
     pub fn is_owed(own: NodeId, state: &ClusterState) -> bool {
-        state.change_streams().any(|(_, stream)| stream.awaits(own, state.epoch()))
+        state.change_streams().iter().any(|(_, stream)| stream.awaits(own, state.epoch()))
     }
 
     /// Copies the sets of node `own`, whose store follows `state` by `now`. `received` must include every write that
@@ -60,7 +60,7 @@ impl Readiness {
 
     /// Whether the confirmation would still count, and needs all that it waits for. If not, start over.
     pub fn is_current(&self, state: &ClusterState) -> bool {
-        state.change_streams().any(|(_, stream)| stream.awaits(self.own, self.epoch))
+        state.change_streams().iter().any(|(_, stream)| stream.awaits(self.own, self.epoch))
             && pending_keyspaces(self.own, state, self.epoch) == self.keyspaces
     }
 
@@ -92,6 +92,6 @@ impl HeldSet {
 
 /// The keyspaces of the pending streams that a confirmation of `epoch` would count for.
 fn pending_keyspaces(own: NodeId, state: &ClusterState, epoch: Epoch) -> BTreeSet<KeyspaceId> {
-    let pending = state.change_streams().filter(|(_, stream)| !stream.is_ready() && stream.awaits(own, epoch));
+    let pending = state.change_streams().iter().filter(|(_, stream)| !stream.is_ready() && stream.awaits(own, epoch));
     pending.map(|(_, stream)| stream.keyspace()).collect()
 }

@@ -333,7 +333,7 @@ impl<'a> Round<'a> {
                 None => Wait::Unreachable,
                 Some(seen) if seen.epoch < state.epoch() => Wait::Metadata,
                 Some(seen) if seen.hints > 0 => Wait::Hints,
-                Some(_) if state.is_or_becomes_voter(node.id) => Wait::Vote,
+                Some(_) if state.voter_sets().includes(node.id) => Wait::Vote,
                 Some(_) => continue,
             };
             self.wait(node.id, reason);
@@ -365,7 +365,7 @@ impl<'a> Round<'a> {
         let state = self.state;
         let ring = self.state.ring();
         for node in ring.nodes().filter(|node| node.state == NodeState::Down).map(|node| node.id) {
-            if state.is_succeeded(node) && state.is_or_becomes_voter(node) {
+            if state.is_succeeded(node) && state.voter_sets().includes(node) {
                 self.wait(node, Wait::Vote);
             } else if state.is_succeeded(node) {
                 self.propose(TopologyChange::Retire { node });

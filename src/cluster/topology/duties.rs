@@ -144,7 +144,7 @@ impl<'a> Duties<'a> {
         }
 
         let mut kept_s: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
-        for (_, stream) in self.state.change_streams() {
+        for (_, stream) in self.state.change_streams().iter() {
             let longest_s = kept_s.entry(stream.keyspace()).or_default();
             *longest_s = stream.kept_s().max(*longest_s);
         }

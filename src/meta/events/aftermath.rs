@@ -124,7 +124,7 @@ fn has_unexplained_id(removal: &Removal, before: &ClusterState, here: &ClusterSt
         }
     }
 
-    for (rewind, phase) in here.rewinds() {
+    for (rewind, phase) in here.rewinds().all() {
         if *phase == RewindPhase::Cancelled {
             explained.extend(rewind.tables.iter().map(|table| table.new));
         } else if *phase == RewindPhase::Complete {

@@ -208,7 +208,7 @@ fn proof(spec: &RepairSpec, is_partial: bool) -> String {
 }
 
 fn restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    let is_rewind = |id: &Uuid| before.rewind(*id).or(after.rewind(*id)).is_some();
+    let is_rewind = |id: &Uuid| before.rewinds().get(*id).or(after.rewinds().get(*id)).is_some();
     for (id, restore) in
         after.loads().closed().iter().filter(|(id, _)| !before.loads().closed().contains_key(id) && !is_rewind(id))
     {
@@ -276,9 +276,9 @@ fn removals(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>
 }
 
 fn rewinds(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
-    for (rewind, phase) in after.rewinds() {
+    for (rewind, phase) in after.rewinds().all() {
         let id = rewind.id;
-        let was = before.rewind(rewind.id).map(|(_, phase)| *phase);
+        let was = before.rewinds().get(rewind.id).map(|(_, phase)| *phase);
         let mut add = |what: &str, cause: &str| {
             let text = format!("rewind {id} {what}, tables: {}", rewind.names().join(", "));
             found.push((Topic::Restore, text, cause.to_owned()));

@@ -47,7 +47,6 @@ pub use trefoil_model::level::Level;
 use trefoil_model::{Error, KeyspaceId, NodeId, Result, TableId, Vnode};
 
 use crate::ring::Ring;
-use loads::rewind::Rewinds;
 use options::settings::Settings;
 use topology::Compared;
 
@@ -76,7 +75,7 @@ mod validate;
 pub use apply::{Applied, Verdict, apply, initial_state};
 #[cfg(test)]
 pub(crate) use change_streams::REREAD;
-pub use change_streams::{ChangeStream, Resets};
+pub use change_streams::{ChangeStream, ChangeStreams, Resets};
 pub use encoding::snapshot::{decode_definition, decode_table, encode_table};
 pub use entry::{BootstrapRecord, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};
@@ -85,7 +84,7 @@ pub use loads::RunningLoads;
 pub use loads::catch_up::CatchUp;
 pub use loads::outage::Outage;
 pub use loads::restore::{Restore, RestoreBegun, RestoredTable};
-pub use loads::rewind::{Rewind, RewindPhase, RewoundTable};
+pub use loads::rewind::{Rewind, RewindPhase, Rewinds, RewoundTable};
 pub use loads::undo::UndoBegun;
 pub use loads::undo_notice::{OldTimestamps, UndoNotice};
 pub use membership::addresses::NodeAddresses;
@@ -105,7 +104,7 @@ pub use repairs::{
 };
 pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, RevocationTarget, Revocations};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
-pub use roles::{Permission, Permit, Rights, RoleLife};
+pub use roles::{Permission, Permit, Rights, RoleLife, Roles};
 pub use schema::Schema;
 pub use schema::dropped_columns::DroppedColumn;
 pub use schema::internal::VALUE_COLUMN;
@@ -155,11 +154,11 @@ pub struct ClusterState {
     compared: Compared,
     suspensions: Suspensions,
     purge_rules: PurgeRules,
-    change_streams: Arc<change_streams::ChangeStreams>,
+    change_streams: Arc<ChangeStreams>,
     voters: Voters,
     recoveries: membership::recovery::History,
     joins: Arc<Joins>,
-    roles: roles::Roles,
+    roles: Roles,
     revocations: Arc<Revocations>,
     limits: Arc<TrafficLimits>,
     settings: Settings,

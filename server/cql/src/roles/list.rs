@@ -33,7 +33,8 @@ pub fn list_roles(roles: &[(&str, &Role)]) -> Result<Rows> {
 
 /// Lists the roles among `roles` that can log in. The members of a superuser are superusers.
 pub fn list_users(state: &ClusterState, roles: &[(&str, &Role)]) -> Rows {
-    let is_super = |name: &str| state.rights(name).is_some_and(|rights| rights.may(Right::Admin, Object::Cluster));
+    let is_super =
+        |name: &str| state.roles().rights(name).is_some_and(|rights| rights.may(Right::Admin, Object::Cluster));
     let columns = [("name", Type::Text), ("super", Type::Boolean), ("datacenters", Type::Text)];
     let users = roles.iter().filter(|(_, role)| can_log_in(role));
     rows("users", columns, users.flat_map(|(name, _)| [text(name), boolean(is_super(name)), text("ALL")]).collect())

@@ -39,13 +39,13 @@ pub(super) fn roles(facts: &Facts<'_>) -> Vec<Fields> {
         let member_of = Value::Set(texts(role.member_of()));
         vec![("role", text(name)), ("can_login", can_login), ("is_superuser", is_superuser), ("member_of", member_of)]
     };
-    facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name)).map(row).collect()
+    facts.state.roles().iter().filter(|(name, _)| facts.viewer.sees_role(name)).map(row).collect()
 }
 
 /// A role that is visible shows the roles that are granted to it, but not their other members.
 pub(super) fn role_members<'a>(facts: &Facts<'a>) -> Vec<Group<'a>> {
     let mut members = BTreeMap::<&'a str, Vec<&'a str>>::new();
-    for (name, role) in facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name)) {
+    for (name, role) in facts.state.roles().iter().filter(|(name, _)| facts.viewer.sees_role(name)) {
         for granted in role.member_of() {
             members.entry(granted).or_default().push(name);
         }
@@ -60,7 +60,7 @@ pub(super) fn role_members<'a>(facts: &Facts<'a>) -> Vec<Group<'a>> {
 }
 
 pub(super) fn role_permissions<'a>(facts: &Facts<'a>) -> Vec<Group<'a>> {
-    let visible = facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name));
+    let visible = facts.state.roles().iter().filter(|(name, _)| facts.viewer.sees_role(name));
     visible.map(|(name, role)| Group::new(vec![("role", text(name))], move || resources(role))).collect()
 }
 

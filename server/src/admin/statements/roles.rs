@@ -18,7 +18,7 @@ const SUPERUSER: Permit = Permit { permission: Permission::Right(Right::Admin), 
 fn on_table_of_view(state: &ClusterState, role: &str, permit: &Permit) -> Option<(String, bool)> {
     let Scope::Table(keyspace, name) = &permit.scope else { return None };
     let (table, _) = state.schema().view_named(keyspace, name)?;
-    let is_held = state.rights(role)?.has(permit.permission, Object::Table(keyspace, &table.name));
+    let is_held = state.roles().rights(role)?.has(permit.permission, Object::Table(keyspace, &table.name));
     Some((format!("{keyspace}.{}", table.name), is_held))
 }
 
@@ -164,7 +164,7 @@ impl StatementAdmin {
             return Err(Error::unauthorized("a role cannot change its own superuser status, or that of its roles"));
         }
         let password = password(options)?;
-        let Some(role) = state.role(name) else {
+        let Some(role) = state.roles().get(name) else {
             return if if_exists { Ok(Vec::new()) } else { Err(unknown(name)) };
         };
 
@@ -218,7 +218,7 @@ impl StatementAdmin {
         let reasons: Option<Vec<String>> =
             permits.iter().map(|it| why_needless(&state, name, it)).collect::<Result<_>>()?;
         if let Some([reason, ..]) = reasons.as_deref() {
-            state.role(name).ok_or_else(|| unknown(name))?;
+            state.roles().get(name).ok_or_else(|| unknown(name))?;
             return Ok(vec![format!("nothing was granted: {reason}")]);
         }
         self.role_warnings(self.roles.change_permits(call, name, RoleAction::granting, permits).await)
@@ -237,7 +237,7 @@ impl StatementAdmin {
             return Err(Error::invalid(format!("a view has the rights of its table; revoke them on {table}")));
         }
 
-        let rights = state.rights(name).ok_or_else(|| unknown(name))?;
+        let rights = state.roles().rights(name).ok_or_else(|| unknown(name))?;
         let effective = permits.iter().find(|it| rights.has(it.permission, it.scope.object())).cloned();
         let (held, mut warnings) = held_by(name, rights.role(), permits);
         if let Some(permit) = effective.filter(|_| held.is_empty()) {
@@ -263,11 +263,11 @@ impl StatementAdmin {
         of: Option<&str>,
         recursive: bool,
     ) -> Result<Vec<(&'a str, &'a Role)>> {
-        let Some(of) = of else { return Ok(state.roles().filter(|(name, _)| call.sees_role(name)).collect()) };
+        let Some(of) = of else { return Ok(state.roles().iter().filter(|(name, _)| call.sees_role(name)).collect()) };
         if !call.sees_role(of) {
             self.require_admin(call)?;
         }
-        let rights = state.rights(of).ok_or_else(|| unknown(of))?;
+        let rights = state.roles().rights(of).ok_or_else(|| unknown(of))?;
         let is_direct = |name: &str| name == of || rights.role().member_of().any(|granted| granted == name);
         Ok(rights.roles().filter(|(name, _)| recursive || is_direct(name)).collect())
     }

@@ -94,8 +94,8 @@ fn send(audiences: Audiences, old: &ClusterState, new: &ClusterState, of_ring: &
 }
 
 fn seen_by(role: &str, changes: &[SchemaChange], old: &ClusterState, new: &ClusterState) -> Vec<SchemaChange> {
-    let before = old.rights(role);
-    let after = new.rights(role);
+    let before = old.roles().rights(role);
+    let after = new.roles().rights(role);
     let is_same = || before.zip(after).is_some_and(|(before, after)| before.roles().eq(after.roles()));
     if after.is_none() || (changes.is_empty() && is_same()) {
         return Vec::new();

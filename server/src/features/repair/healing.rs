@@ -68,7 +68,7 @@ impl Healer {
         let healing = cluster.intake.healing.clone().read_owned().await;
         let state = cluster.state();
         let mut units = BTreeSet::new();
-        for record in records.iter().filter(|record| state.change_stream(record.table()).is_some()) {
+        for record in records.iter().filter(|record| state.change_streams().get(record.table()).is_some()) {
             units.insert((record.table(), record.slice(state.ring().vnode_bits()).1));
         }
         let marks = if units.is_empty() { None } else { Some(self.mark(&units, &state).await?) };
@@ -126,7 +126,7 @@ impl Healer {
 
     fn marked(&self, state: &ClusterState) -> BTreeSet<Unit> {
         let mut units = BTreeSet::new();
-        for (table, stream) in state.change_streams() {
+        for (table, stream) in state.change_streams().iter() {
             units.extend(stream.healing_on(self.cluster.node()).map(|vnode| (table, vnode)));
         }
         units

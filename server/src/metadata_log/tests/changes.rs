@@ -117,7 +117,7 @@ async fn a_crash_at_any_step_of_a_change_loses_nothing() {
         let (old, new) = (voters[zone], (voters[zone] + 2) % 6 + 1);
         let log = site(&nodes, leader).log();
         let abort = begin_leaving(&log, old, u128::from(round) + 1).await;
-        let has_begun = || log.state().is_or_becomes_voter(NodeId(new));
+        let has_begun = || log.state().voter_sets().includes(NodeId(new));
         until("the change begins", Duration::from_millis(1), has_begun).await;
         // The leader waits for one heartbeat interval between adding the learner and the switch.
         let step = round / 4;

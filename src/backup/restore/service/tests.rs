@@ -129,7 +129,7 @@ fn restored(here: &ClusterState, tables: &[(&str, &str)]) -> ClusterState {
 }
 
 fn grants(state: &ClusterState) -> Vec<String> {
-    state.role("app").unwrap().grants().map(Grant::to_string).collect()
+    state.roles().get("app").unwrap().grants().map(Grant::to_string).collect()
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_new_cluster_gets_everything_at_once_or_after_its_tables_and_a_repetition_ch
     let Entry::ServiceRestored(parts) = &entry else { unreachable!() };
     let at_once = after(&here, std::slice::from_ref(&entry));
     for state in [&at_once, &restored(&after(&here, &parts[..1]), &[])] {
-        assert!(state.roles().eq(source.roles()));
+        assert!(state.roles().iter().eq(source.roles().iter()));
         assert_eq!(state.traffic_limits(), source.traffic_limits());
         assert_eq!(state.repairs().schedule(), source.repairs().schedule());
         assert_eq!((state.audit_window_s(), state.ring()), (here.audit_window_s(), here.ring()));
@@ -156,8 +156,8 @@ fn an_existing_role_keeps_its_password_and_gains_grants_only_on_what_is_created(
     let (entry, roles, _) = plan(&here, &[("a", "a")]);
     let state = after(&here, &[entry]);
     assert_eq!(grants(&state), ["read on keyspace ks", "write on table ks.a"]);
-    assert_eq!(state.role("app").unwrap().password(), here.role("app").unwrap().password());
-    assert_eq!(state.role("boss"), here.role("boss"));
+    assert_eq!(state.roles().get("app").unwrap().password(), here.roles().get("app").unwrap().password());
+    assert_eq!(state.roles().get("boss"), here.roles().get("boss"));
     let skipped = [
         "the password of role app: the role exists, and keeps its own",
         "schema on table ks.b for role app: the object is not restored",
@@ -248,14 +248,17 @@ fn memberships_logins_parts_and_revocations_return_with_missing_roles() {
     let changes = |here: &ClusterState| Service { source: &source, here, begun: here, renamed: None }.roles();
     let here = later(&["app", "boss"].map(|role| change(role, RoleAction::Drop { if_exists: false })));
     let state = after(&here, &[Entry::ServiceRestored(changes(&here).entries)]);
-    assert!(state.roles().eq(source.roles()));
+    assert!(state.roles().iter().eq(source.roles().iter()));
     assert_eq!(state.outdated_certificates(), source.outdated_certificates());
     assert_eq!(["aa", "bb"].map(|key| state.revocations().has_key(key.into())), [true, false]);
     assert!(changes(&state).entries.is_empty() && changes(&state).skipped[0].contains("of node 1"));
 
     let here = later(&[]);
     let state = after(&here, &[Entry::ServiceRestored(changes(&here).entries)]);
-    assert_eq!((state.role("app"), state.role("team")), (here.role("app"), source.role("team")));
+    assert_eq!(
+        (state.roles().get("app"), state.roles().get("team")),
+        (here.roles().get("app"), source.roles().get("team"))
+    );
     assert!(changes(&here).skipped[0].ends_with("without it; use `trefoil role add-member team app`"));
 }
 

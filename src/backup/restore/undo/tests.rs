@@ -375,7 +375,10 @@ fn grants_and_quotas_come_back_only_if_the_drop_removed_them() {
         assert_eq!(plan.add_rights(&removal(&before, &here), &before, &here), ["role gone: read on table ks.t"]);
         assert_eq!(plan.rights().len(), 3);
         let undone = after(&here, &[entry(&plan)]);
-        assert_eq!((undone.role("app"), undone.traffic_limits()), (before.role("app"), before.traffic_limits()));
+        assert_eq!(
+            (undone.roles().get("app"), undone.traffic_limits()),
+            (before.roles().get("app"), before.traffic_limits())
+        );
     }
     let revoked = after(&before, &[truncate(LIVE), role("app", RoleAction::Revoke(read()))]);
     let mut plan = planned(&before, &revoked).unwrap();

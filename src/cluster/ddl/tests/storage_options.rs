@@ -49,14 +49,14 @@ fn a_space_goal_is_checked_and_described() {
 #[test]
 fn a_change_stream_is_checked_and_described() {
     let state = applied(&with_table(), "ALTER TABLE k.t WITH cdc = false").state;
-    assert_eq!(state.change_streams().count(), 0);
+    assert_eq!(state.change_streams().iter().count(), 0);
 
     for kept_s in [0, 5, 2_592_000] {
         let run = applied(&state, &format!("ALTER TABLE k.t WITH changes_kept_s = {kept_s}"));
         assert!(run.notices.is_empty(), "{:?}", run.notices);
 
         let copy = applied(&cluster_of(&["local/a"]), &shown(&run.state)).state;
-        let stream = copy.change_stream(table(&copy, "k.t").id);
+        let stream = copy.change_streams().get(table(&copy, "k.t").id);
         assert_eq!(stream.map(|it| (it.kept_s(), it.is_ready())), (kept_s > 0).then_some((kept_s, true)));
     }
 
@@ -79,7 +79,7 @@ fn a_change_stream_excludes_periodic_durability() {
         assert_refused(&state, &format!("ALTER TABLE k.t WITH {second}"), refusal);
 
         let state = applied(&state, &format!("ALTER TABLE k.t WITH {second} AND {undo}")).state;
-        assert_eq!(state.change_streams().count(), usize::from(second == stream));
+        assert_eq!(state.change_streams().iter().count(), usize::from(second == stream));
     }
 }
 

@@ -76,7 +76,7 @@ impl Tally {
     /// Adds the tables that a rewind has put in the place of the job's tables. They hold old rows under the old names,
     /// so the job must not pass for a proof of them unless it has compared them.
     pub(super) fn add_rewound(&mut self, state: &ClusterState, job: &RepairJob) {
-        let complete = state.rewinds().iter().filter(|(_, phase)| *phase == RewindPhase::Complete);
+        let complete = state.rewinds().all().iter().filter(|(_, phase)| *phase == RewindPhase::Complete);
         let rewound = complete.flat_map(|(rewind, _)| &rewind.tables);
 
         for table in rewound.filter(|table| job.tables.contains(&table.old)) {

@@ -97,7 +97,7 @@ impl<'a> Census<'a> {
             let missing = zone.missing_spares().saturating_sub(zone.reusable.len());
             obstacles.extend((missing > 0).then(|| Obstacle::Machines(zone.zone.clone(), missing)));
 
-            let voters = zone.surplus_spares().filter(|node| self.state.is_or_becomes_voter(*node));
+            let voters = zone.surplus_spares().filter(|node| self.state.voter_sets().includes(*node));
             obstacles.extend(voters.map(Obstacle::Voter));
         }
         obstacles
@@ -174,7 +174,7 @@ impl<'a> ZoneCensus<'a> {
             }
         }
 
-        census.spares.cold_sort_by_key(|node| (!state.is_or_becomes_voter(*node), *node));
+        census.spares.cold_sort_by_key(|node| (!state.voter_sets().includes(*node), *node));
         let recalled: Vec<NodeId> = census.recalled_spares().collect();
         census.removable.retain(|node| !recalled.contains(node));
         census

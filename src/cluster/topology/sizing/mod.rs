@@ -223,7 +223,7 @@ impl Sizer {
         let mut delay = None;
         for zone in &census.zones {
             let after_ms = PARK_AFTER_MS.min(u64::from(zone.size.settle_s) * 1_000);
-            for node in zone.surplus_spares().filter(|node| !state.is_or_becomes_voter(*node)) {
+            for node in zone.surplus_spares().filter(|node| !state.voter_sets().includes(*node)) {
                 if !is_current(situation, node) {
                     delay = Some(Delay::Lag(node));
                 } else if observations[&node].hints > 0 {

@@ -70,7 +70,7 @@ impl<'a> Step<'a> {
                 continue;
             }
 
-            let mut stream = match after.change_stream(table.id) {
+            let mut stream = match after.change_streams().get(table.id) {
                 Some(stream) => self.continued(table, stream.clone()),
                 None => {
                     next.last_number = next.last_number.saturating_add(1);
@@ -94,7 +94,7 @@ impl<'a> Step<'a> {
         let keyspace = self.before.schema().keyspace(table.keyspace)?;
         let id = self.before.schema().table_named(&keyspace.name, &table.name)?.id;
 
-        let running = self.before.change_stream(id).map(ChangeStream::lineage);
+        let running = self.before.change_streams().get(id).map(ChangeStream::lineage);
         running.or_else(|| self.before.change_streams.ended.get(&id).copied())
     }
 
@@ -168,7 +168,7 @@ impl<'a> Step<'a> {
     /// The updated loss counts per vnode. A further loss before any audit has ended is not counted, because one
     /// snapshot covers both.
     fn losses(&self) -> BTreeMap<Vnode, u64> {
-        let keyspaces: BTreeSet<KeyspaceId> = self.before.change_streams().map(|(_, it)| it.keyspace).collect();
+        let keyspaces: BTreeSet<KeyspaceId> = self.before.change_streams().iter().map(|(_, it)| it.keyspace).collect();
         let mut losses = self.after.change_streams.losses.clone();
         if self.after.level >= Level::FIVE {
             return losses;

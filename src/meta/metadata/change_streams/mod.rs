@@ -92,9 +92,9 @@ struct Round {
     awaited: BTreeSet<NodeId>,
 }
 
-/// The part of the cluster state that this module adds.
+/// The change streams of all tables.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct ChangeStreams {
+pub struct ChangeStreams {
     /// The number of the latest stream.
     last_number: u32,
     streams: BTreeMap<TableId, ChangeStream>,
@@ -210,12 +210,12 @@ impl ChangeStream {
 
 impl ChangeStreams {
     /// The change stream of a table that has the option `changes_kept_s`.
-    pub(super) fn get(&self, table: TableId) -> Option<&ChangeStream> {
+    pub fn get(&self, table: TableId) -> Option<&ChangeStream> {
         self.streams.get(&table)
     }
 
     /// All change streams, by ascending table ID. They include those of the tables that a rewind is loading.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
+    pub fn iter(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
         self.streams.iter().map(|(table, stream)| (*table, stream))
     }
 

@@ -46,7 +46,7 @@ impl Wire for Removed {
 /// A record, dated `at`, for each keyspace and table that was removed between the two states.
 pub(crate) fn removals_between(before: &ClusterState, after: &ClusterState, at: Stamp) -> Vec<HistoryRecord> {
     let is_swapped = |id: TableId| {
-        let mut complete = after.rewinds().iter().filter(|(_, phase)| *phase == RewindPhase::Complete);
+        let mut complete = after.rewinds().all().iter().filter(|(_, phase)| *phase == RewindPhase::Complete);
         complete.any(|(rewind, _)| rewind.tables.iter().any(|table| table.old == id))
     };
     // The tables of a cancelled restore were never open. A rewind has its own record, and its own undo.

@@ -91,8 +91,8 @@ fn outcome_after(load: Uuid, before: &ClusterState, after: &ClusterState) -> Und
 
 fn table_rewinds(before: &ClusterState, after: &ClusterState) -> Vec<HistoryRecord> {
     let mut records = Vec::new();
-    for (rewind, phase) in after.rewinds() {
-        if *phase != RewindPhase::Complete || before.rewind(rewind.id).is_some_and(|(_, was)| was == phase) {
+    for (rewind, phase) in after.rewinds().all() {
+        if *phase != RewindPhase::Complete || before.rewinds().get(rewind.id).is_some_and(|(_, was)| was == phase) {
             continue;
         }
         records.extend(rewind.tables.iter().map(|table| HistoryRecord {

@@ -42,7 +42,7 @@ const LISTED_US: i64 = 30 * 24 * 3_600 * 1_000_000;
 
 /// The running and the recent rewinds. A record outlives its load, so that the rewind can be undone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::metadata) struct Rewinds {
+pub struct Rewinds {
     listed: Arc<Vec<(Rewind, RewindPhase)>>,
 }
 
@@ -109,12 +109,12 @@ impl Rewind {
 
 impl Rewinds {
     /// The running and the recent rewinds, oldest first.
-    pub(in crate::metadata) fn all(&self) -> &[(Rewind, RewindPhase)] {
+    pub fn all(&self) -> &[(Rewind, RewindPhase)] {
         &self.listed
     }
 
-    /// One of [`ClusterState::rewinds`].
-    pub(in crate::metadata) fn get(&self, id: Uuid) -> Option<&(Rewind, RewindPhase)> {
+    /// One of [`Rewinds::all`].
+    pub fn get(&self, id: Uuid) -> Option<&(Rewind, RewindPhase)> {
         self.listed.iter().find(|(rewind, _)| rewind.id == id)
     }
 
@@ -214,7 +214,7 @@ impl ClusterState {
     pub(in crate::metadata) fn begin_rewind(&mut self, rewind: &Rewind, plan: &Bytes) -> Verdict {
         let id = rewind.id;
         let subject = format!("rewind {}", rewind.id);
-        if self.rewind(id).is_some() || self.loads.get(id).is_some() {
+        if self.rewinds().get(id).is_some() || self.loads.get(id).is_some() {
             return already_exists(true, subject);
         }
         let distinct: BTreeSet<TableId> = rewind.tables.iter().map(|table| table.old).collect();

@@ -1,17 +1,10 @@
 //! The queries of a [`ClusterState`] about change streams.
 
-use trefoil_model::TableId;
-
-use crate::metadata::{ChangeStream, ClusterState};
+use crate::metadata::{ChangeStreams, ClusterState};
 
 impl ClusterState {
-    /// The change stream of a table that has the option `changes_kept_s`.
-    pub fn change_stream(&self, table: TableId) -> Option<&ChangeStream> {
-        self.change_streams.get(table)
-    }
-
-    /// All change streams, by ascending table ID.
-    pub fn change_streams(&self) -> impl Iterator<Item = (TableId, &ChangeStream)> {
-        self.change_streams.iter()
+    /// The change streams.
+    pub fn change_streams(&self) -> &ChangeStreams {
+        &self.change_streams
     }
 }

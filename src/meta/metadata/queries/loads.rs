@@ -6,7 +6,7 @@ use trefoil_model::{NodeId, Result, TableId};
 use uuid::Uuid;
 
 use crate::metadata::loads::catch_up::needed_for_quorum;
-use crate::metadata::{ClusterState, Entry, Refusal, Rewind, RewindPhase};
+use crate::metadata::{ClusterState, Entry, Refusal, Rewinds};
 
 impl ClusterState {
     /// The tables of restores and undos that no quorum has loaded yet.
@@ -19,14 +19,9 @@ impl ClusterState {
         self.loads.not_loading(&self.ring, &self.schema, &self.rewinds, id)
     }
 
-    /// The running and the recent rewinds, oldest first.
-    pub fn rewinds(&self) -> &[(Rewind, RewindPhase)] {
-        self.rewinds.all()
-    }
-
-    /// One of [`ClusterState::rewinds`].
-    pub fn rewind(&self, id: Uuid) -> Option<&(Rewind, RewindPhase)> {
-        self.rewinds.get(id)
+    /// The running and the recent rewinds.
+    pub fn rewinds(&self) -> &Rewinds {
+        &self.rewinds
     }
 
     /// The entry that records that `node` has loaded a catch-up.

@@ -11,11 +11,6 @@ impl ClusterState {
         &self.joins
     }
 
-    /// Whether `node` must run Raft. Such a node cannot retire.
-    pub fn is_or_becomes_voter(&self, node: NodeId) -> bool {
-        self.voters.includes(node)
-    }
-
     /// Whether `node` was declared lost or has retired. Other nodes refuse it.
     pub fn is_expelled(&self, node: NodeId) -> bool {
         is_expelled(&self.ring, node)

@@ -127,7 +127,7 @@ pub(in crate::metadata) fn put_section(out: &mut Vec<u8>, state: &ClusterState) 
         return;
     }
     put_varint(out, state.roles.by_name.len() as u64);
-    for (name, role) in state.roles() {
+    for (name, role) in state.roles().iter() {
         put_text(out, name);
         put_password(out, role.password());
         put_grants(out, role.grants.iter());
@@ -153,7 +153,7 @@ pub(in crate::metadata) fn put_additions(out: &mut Vec<u8>, state: &ClusterState
     let has_additions = |role: &Role| {
         role.login.is_some() || role.outdated_s.is_some() || !role.member_of.is_empty() || !role.parts.is_empty()
     };
-    let roles: Vec<_> = state.roles().filter(|(_, role)| has_additions(role)).collect();
+    let roles: Vec<_> = state.roles().iter().filter(|(_, role)| has_additions(role)).collect();
 
     if !roles.is_empty() {
         put_varint(out, roles.len() as u64);

@@ -44,7 +44,7 @@ const GRANTS_MAX: usize = 10_000;
 
 /// All roles of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Roles {
+pub struct Roles {
     by_name: Arc<BTreeMap<String, Role>>,
     /// Derived from `by_name`.
     index: Arc<RoleIndex>,
@@ -282,12 +282,12 @@ impl Roles {
     }
 
     /// All roles, by ascending name.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Role)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Role)> {
         self.by_name.iter().map(|(name, role)| (name.as_str(), role))
     }
 
     /// The role called `name`.
-    pub(super) fn get(&self, name: &str) -> Option<&Role> {
+    pub fn get(&self, name: &str) -> Option<&Role> {
         self.by_name.get(name)
     }
 

@@ -307,7 +307,7 @@ impl ClusterState {
 
     /// The present and the dropped roles with outdated certificates, each with the time up to which those were issued.
     pub fn outdated_certificates(&self) -> BTreeMap<&str, i64> {
-        let present = self.roles().filter_map(|(name, role)| Some((name, role.outdated_s?)));
+        let present = self.roles().iter().filter_map(|(name, role)| Some((name, role.outdated_s?)));
         present.chain(self.revocations.dropped.iter().map(|(name, at_s)| (name.as_str(), *at_s))).collect_map()
     }
 }
@@ -327,7 +327,10 @@ pub(in crate::metadata) fn read_section(reader: &mut Reader, state: &mut Cluster
     let revocations = Revocations::read(reader)?;
     let is_valid = state.level >= Level::THREE
         && revocations.revoked.iter().all(|(target, revocation)| target.check(revocation).is_ok())
-        && revocations.dropped.keys().all(|name| validate::role_name(name).is_ok() && state.role(name).is_none());
+        && revocations
+            .dropped
+            .keys()
+            .all(|name| validate::role_name(name).is_ok() && state.roles().get(name).is_none());
 
     if !is_valid {
         return Err(reader.corrupt("the revoked certificates are invalid").into());

@@ -172,7 +172,7 @@ impl<'a> Rights<'a> {
 
 impl Roles {
     /// The effective rights of the role called `name`.
-    pub(in crate::metadata) fn rights(&self, name: &str) -> Option<Rights<'_>> {
+    pub fn rights(&self, name: &str) -> Option<Rights<'_>> {
         let (role, inherited) = self.index.roles.get(name)?;
         Some(Rights { index: &self.index, role, inherited })
     }

@@ -35,7 +35,7 @@ fn refusal(state: &ClusterState, entry: &Entry) -> Reason {
 
 /// The role and those that it inherits, found by recursion.
 fn inherited<'a>(state: &'a ClusterState, name: &'a str) -> BTreeSet<&'a str> {
-    state.role(name).unwrap().member_of().flat_map(|granted| inherited(state, granted)).chain([name]).collect()
+    state.roles().get(name).unwrap().member_of().flat_map(|granted| inherited(state, granted)).chain([name]).collect()
 }
 
 fn role_entry() -> impl Strategy<Value = Entry> {
@@ -59,11 +59,11 @@ proptest! {
     fn the_index_answers_like_a_search_of_all_inherited_grants(entries in vec(role_entry(), 0..60)) {
         let state = entries.iter().fold(cluster(), |state, entry| apply(&state, state.epoch(), entry).0);
         prop_assert_eq!(&ClusterState::decode(state.encode().into()).unwrap(), &state);
-        for (name, _) in state.roles() {
-            let (rights, roles) = (state.rights(name).unwrap(), inherited(&state, name));
+        for (name, _) in state.roles().iter() {
+            let (rights, roles) = (state.roles().rights(name).unwrap(), inherited(&state, name));
             prop_assert!(rights.roles().map(|(name, _)| name).eq(roles.iter().copied()));
             prop_assert!(ROLES.iter().all(|other| rights.inherits(other) == roles.contains(other)));
-            let held: Vec<Permit> = roles.iter().flat_map(|role| state.role(role).unwrap().permits()).collect();
+            let held: Vec<Permit> = roles.iter().flat_map(|role| state.roles().get(role).unwrap().permits()).collect();
             for scope in scopes() {
                 for wanted in permissions() {
                     let gives = |it: &Permit| {
@@ -84,7 +84,8 @@ fn a_long_chain_inherits_and_a_drop_breaks_it_for_good() {
     entries.extend((1..130).map(|number| join(&name(number - 1), &name(number))));
     entries.push(change("r129", RoleAction::Grant(vec![admin])));
     let state = run(cluster(), &[Entry::ServiceRestored(entries)]);
-    let is_admin = |state: &ClusterState, role: &str| state.rights(role).unwrap().may(Right::Admin, Object::Cluster);
+    let is_admin =
+        |state: &ClusterState, role: &str| state.roles().rights(role).unwrap().may(Right::Admin, Object::Cluster);
     assert!(is_admin(&state, "r000") && !is_admin(&state, "app"));
     for (entry, reason) in [
         (join("r129", "r000"), Reason::BadOption),
@@ -101,10 +102,10 @@ fn a_long_chain_inherits_and_a_drop_breaks_it_for_good() {
 #[test]
 fn a_role_stays_the_same_until_it_is_dropped() {
     let state = cluster();
-    let life = state.role("app").unwrap().life();
+    let life = state.roles().get("app").unwrap().life();
     let state = run(state, &[join("app", "a"), change("app", RoleAction::SetLogin(false)), drop_role("a")]);
-    assert!(life.is_of(state.role("app").unwrap()));
-    assert!(!life.is_of(run(state, &[drop_role("app"), create("app")]).role("app").unwrap()));
+    assert!(life.is_of(state.roles().get("app").unwrap()));
+    assert!(!life.is_of(run(state, &[drop_role("app"), create("app")]).roles().get("app").unwrap()));
 }
 
 #[test]
@@ -112,13 +113,14 @@ fn all_parts_are_the_schema_right_and_revoking_one_leaves_the_others() {
     let [_, keyspace, table, _] = scopes();
     let permit = |permission, scope: &Scope| vec![Permit { permission, scope: scope.clone() }];
     let grant = |part, scope: &Scope| change("app", RoleAction::granting(permit(part, scope)));
-    let held = |state: &ClusterState| state.role("app").unwrap().permits().map(|it| it.to_string()).collect::<Vec<_>>();
+    let held =
+        |state: &ClusterState| state.roles().get("app").unwrap().permits().map(|it| it.to_string()).collect::<Vec<_>>();
     let state = run(cluster(), &Permission::PARTS.map(|part| grant(part, &keyspace)));
     assert_eq!(held(&state), ["schema on keyspace ks"]);
     let revoke = change("app", RoleAction::revoking(permit(Permission::Drop, &keyspace)));
     let state = run(state, &[revoke.clone(), grant(Permission::Drop, &table)]);
     assert_eq!(held(&state), ["create on keyspace ks", "alter on keyspace ks", "drop on table ks.a"]);
-    let may = |table| state.rights("app").unwrap().may(Right::Schema, Object::Table("ks", table));
+    let may = |table| state.roles().rights("app").unwrap().may(Right::Schema, Object::Table("ks", table));
     assert!(may("a") && !may("b"));
     assert_eq!(refusal(&state, &revoke), Reason::BadOption);
     assert_eq!(refusal(&state, &grant(Permission::Create, &table)), Reason::BadOption);
@@ -164,7 +166,8 @@ fn the_certificates_of_a_dropped_role_stay_outdated_however_many_roles_are_dropp
     let dropped = |role: &str, at_s| {
         Entry::Certificates(CertificateChange::DropRole { role: role.into(), if_exists: false, at_s })
     };
-    let outdated = |state: &ClusterState, role: &str| [10, 11].map(|at_s| state.role(role).unwrap().is_outdated(at_s));
+    let outdated =
+        |state: &ClusterState, role: &str| [10, 11].map(|at_s| state.roles().get(role).unwrap().is_outdated(at_s));
     let state = run(cluster(), &[dropped("app", 10), create("app"), drop_role("app"), create("app"), create("new")]);
     assert_eq!([outdated(&state, "app"), outdated(&state, "new")], [[true, false], [false, false]]);
     let target = RevocationTarget::Client { name: "app".into() };

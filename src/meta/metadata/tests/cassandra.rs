@@ -42,7 +42,7 @@ fn a_creator_gets_rights_only_on_what_it_creates() {
     let state = run(at_level(Level::FOUR), &creations.map(|creation| by("app", creation)));
     for right in [Right::Read, Right::Write, Right::Schema] {
         let objects = [Object::Keyspace("own"), Object::Table("ks", "c"), Object::Table("ks", "a")];
-        assert_eq!(objects.map(|object| state.rights("app").unwrap().may(right, object)), [true, true, false]);
+        assert_eq!(objects.map(|object| state.roles().rights("app").unwrap().may(right, object)), [true, true, false]);
     }
 
     let existing = create_table(4, CreateTable { if_not_exists: true, ..simple_table("ks", "a") });

@@ -37,7 +37,7 @@ fn live(state: &ClusterState) -> Arc<Table> {
 }
 
 fn stream(state: &ClusterState) -> ChangeStream {
-    state.change_stream(live(state).id).unwrap().clone()
+    state.change_streams().get(live(state).id).unwrap().clone()
 }
 
 fn awaited(state: &ClusterState) -> Vec<u32> {
@@ -119,7 +119,7 @@ fn the_lineage_ends_only_with_a_drop() {
 
     let begun = rewind(LOAD, &live(&state));
     commit(&mut state, &begun);
-    assert!(!state.change_stream(TableId(LOAD)).unwrap().is_ready());
+    assert!(!state.change_streams().get(TableId(LOAD)).unwrap().is_ready());
     commit(&mut state, &Entry::Restored(LOAD));
     assert_eq!(identity(&state), (TABLE.0, 3, true));
 

@@ -121,7 +121,7 @@ impl Released {
             assert_eq!(state.loads().is_undo(id), self.undos.contains_key(&id));
             assert_eq!(state.loads().is_undo_cancelled(id), self.undos.get(&id) == Some(&true));
             assert_eq!(state.loads().is_instant(id), self.instants.contains(&id));
-            assert_eq!(state.rewind(id).map(|(_, phase)| phase), self.rewinds.get(&id));
+            assert_eq!(state.rewinds().get(id).map(|(_, phase)| phase), self.rewinds.get(&id));
             let has_loaded = self.catch_ups.get(&id).is_some_and(|catch_up| !catch_up.pending.contains(&node));
             assert_eq!(state.loads().has_loaded(id, node), has_loaded);
         }

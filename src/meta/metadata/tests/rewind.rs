@@ -93,9 +93,9 @@ fn one_entry_swaps_all_tables_and_keeps_their_grants_quotas_and_indexes() {
         **after.schema().table(id(0x101)).unwrap(),
         Table { id: id(0x101), version: old.version + 1, ..Table::clone(old) }
     );
-    assert!(after.role("app").unwrap().may(Right::Read, Object::Table("ks", "a")));
+    assert!(after.roles().get("app").unwrap().may(Right::Read, Object::Table("ks", "a")));
     assert_eq!(after.traffic_limits().quotas.len(), 1);
-    assert_eq!(after.rewind(ID).unwrap().1, RewindPhase::Complete);
+    assert_eq!(after.rewinds().get(ID).unwrap().1, RewindPhase::Complete);
 
     // Late copies of entries change nothing, and the old ID never returns.
     for late in [entry, Entry::Restored(ID), Entry::RestoreGivenUp(ID)] {
@@ -137,7 +137,7 @@ fn the_live_tables_cannot_change_until_the_rewind_ends_and_a_cancel_leaves_them(
     }
     let cancelled = run(loading, &[Entry::RestoreGivenUp(ID)]);
     assert_eq!(
-        (&cancelled.schema.tables, cancelled.rewind(ID).unwrap().1),
+        (&cancelled.schema.tables, cancelled.rewinds().get(ID).unwrap().1),
         (&state.schema.tables, RewindPhase::Cancelled)
     );
     run(cancelled, &changes);
@@ -173,9 +173,9 @@ fn the_list_of_rewinds_is_bounded_in_number_and_age() {
         let entry = begin(rewind(&state, Uuid::from_u128(number), &["a"]));
         state = run(state, &[entry, Entry::Restored(Uuid::from_u128(number))]);
     }
-    assert_eq!((state.rewinds().len(), state.rewinds()[0].0.id), (64, Uuid::from_u128(7)));
+    assert_eq!((state.rewinds().all().len(), state.rewinds().all()[0].0.id), (64, Uuid::from_u128(7)));
     let later = Rewind { began_at: Stamp(31 * 24 * 3_600 * 1_000_000), ..rewind(&state, ID, &["a"]) };
-    assert_eq!(run(state, &[begin(later)]).rewinds().len(), 1);
+    assert_eq!(run(state, &[begin(later)]).rewinds().all().len(), 1);
 }
 
 #[test]

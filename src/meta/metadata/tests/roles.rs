@@ -42,7 +42,7 @@ pub(super) fn start() -> ClusterState {
 }
 
 fn may(state: &ClusterState, right: Right, object: Object<'_>) -> bool {
-    state.role("app").unwrap().may(right, object)
+    state.roles().get("app").unwrap().may(right, object)
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn grants_survive_truncate_but_not_drop() {
 
     let drop = Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false });
     let state = run(state, &[grant(Right::Read, table("b")), drop, create_keyspace("ks", &[])]);
-    assert_eq!(state.role("app").unwrap().grants().count(), 0);
+    assert_eq!(state.roles().get("app").unwrap().grants().count(), 0);
 }
 
 #[test]

@@ -206,7 +206,7 @@ impl ClusterState {
     fn check_parkable(&self, id: NodeId) -> Result<(), Refusal> {
         let explanation = if !self.is_spare(id) {
             "it is not a spare; see `trefoil node list`"
-        } else if self.is_or_becomes_voter(id) {
+        } else if self.voter_sets().includes(id) {
             "it votes in the metadata log, so it must keep running"
         } else {
             return Ok(());

@@ -61,7 +61,7 @@ fn rights_are_listed_as_permissions() {
     }
     let list = |text: &str| {
         let RoleStatement::ListPermissions { permissions, resource, recursive, .. } = parse(text) else { panic!() };
-        let all: Vec<_> = world.state.roles().collect();
+        let all: Vec<_> = world.state.roles().iter().collect();
         let rows = roles::list_permissions(&all, &permissions, resource.as_ref(), recursive, Some("ks")).unwrap();
         let text = |value: &Option<bytes::Bytes>| String::from_utf8(value.as_ref().unwrap().to_vec()).unwrap();
         rows.iter().map(|row| format!("{} {}", text(&row[2]), text(&row[3]))).collect::<Vec<_>>()

@@ -164,7 +164,7 @@ impl ChangesService {
         let state = self.admin.cluster.state();
         let table = state.schema().table_named(&request.keyspace, &request.table);
         // A node that is cut off may have missed the CREATE or ALTER.
-        if table.is_none_or(|table| state.change_stream(table.id).is_none())
+        if table.is_none_or(|table| state.change_streams().get(table.id).is_none())
             && let Some(obstacle) = client_obstacle(self.lane.shared())
         {
             return Err(Status::unavailable(obstacle));

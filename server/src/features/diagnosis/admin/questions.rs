@@ -103,7 +103,7 @@ impl Questions {
             NodeQuestion { clients: Some(asked), .. } => workload::answer_clients(asked).await?.encode_to_vec(),
             NodeQuestion { traces: Some(asked), .. } => {
                 let state = self.cluster.log.state();
-                let role = asked.role.as_deref().and_then(|name| state.role(name));
+                let role = asked.role.as_deref().and_then(|name| state.roles().get(name));
                 self.traces.find(&asked, role, clock::now()).encode_to_vec()
             }
             NodeQuestion { tables: Some(asked), .. } => own_tables(&self.cluster, asked).await?.encode_to_vec(),

@@ -295,7 +295,7 @@ impl RestoreAdmin {
         }
 
         let too_late = || {
-            let advice = match state.rewind(restore) {
+            let advice = match state.rewinds().get(restore) {
                 Some(_) => "use `trefoil rewind undo` with its ID",
                 None => "drop them if they are unwanted",
             };

@@ -91,7 +91,7 @@ impl RewindAdmin {
 
         let mut rewinds = Vec::new();
         let mut fences = BTreeMap::new();
-        for (rewind, phase) in state.rewinds() {
+        for (rewind, phase) in state.rewinds().all() {
             let switch = self.cluster.shared.peers.removals.lock().switch_of(rewind.id).unwrap_or(state.epoch());
             let mut unconfirmed = BTreeSet::new();
             let chosen = chosen_regions(&state, rewind.id);

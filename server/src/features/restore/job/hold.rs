@@ -49,7 +49,7 @@ pub async fn run(context: Arc<RestoreContext>) {
             }
             // A failure, as with read-only access to the bucket, neither delays the restore nor is retried at once.
             reported.insert(*restore, clock::after(RENEW_INTERVAL));
-            if let (Some((rewind, _)), Some(backups)) = (state.rewind(*restore), &context.backups)
+            if let (Some((rewind, _)), Some(backups)) = (state.rewinds().get(*restore), &context.backups)
                 && let Err(error) = hold_for_undo(backups.archive(), rewind).await
             {
                 tracing::warn!(%restore, reason = error.message, "cannot renew the hold for a rewind's undo");

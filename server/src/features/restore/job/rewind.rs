@@ -162,7 +162,7 @@ impl RewindGoal {
 
 /// Returns the complete rewind `id` and the backup from which it is undone. Fails if it cannot be undone.
 fn undoable(id: Uuid, state: &ClusterState) -> Result<(Rewind, Uuid), v1::Error> {
-    let Some((rewind, phase)) = state.rewind(id) else {
+    let Some((rewind, phase)) = state.rewinds().get(id) else {
         return Err(v1::Error::not_found(v1::InvalidDetail::new("there is no such rewind; see `trefoil rewind list`")));
     };
     let reason = match (phase, rewind.undo_backup) {

@@ -27,7 +27,7 @@ enum GapCheckError {
 pub(super) async fn guarded(context: &RestoreContext, restore: Uuid, share: v1::RestoreShare) -> v1::RestoreShare {
     let state = context.cluster.state();
     let is_ready = share.attached || share.state() == v1::RestoreShareState::Done;
-    let backup = match state.rewind(restore) {
+    let backup = match state.rewinds().get(restore) {
         Some((rewind, RewindPhase::Loading)) if is_ready => rewind.undo_backup,
         _ => None,
     };

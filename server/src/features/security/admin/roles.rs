@@ -72,7 +72,8 @@ impl RoleAdmin {
         let action = RoleAction::Create { password, if_not_exists, login };
         let mut changed = self.change_role(call, role.clone(), action).await?;
 
-        if let Some(at_s) = self.cluster.log.state().role(&role).and_then(Role::outdated_s).filter(|_| changed.applied)
+        if let Some(at_s) =
+            self.cluster.log.state().roles().get(&role).and_then(Role::outdated_s).filter(|_| changed.applied)
         {
             let until = format_time(at_s);
             let remedy = remedy(&role);
@@ -119,7 +120,7 @@ impl RoleAdmin {
             call.require(Right::Admin, Object::Cluster)?;
         }
 
-        let present = self.cluster.log.state().role(&role).and_then(|role| role.password().cloned());
+        let present = self.cluster.log.state().roles().get(&role).and_then(|role| role.password().cloned());
         // An unchanged hash is proposed too, because this node's roles may be outdated.
         self.change_role(call, role, RoleAction::SetPassword(hash(call, password, present).await?)).await
     }
@@ -189,7 +190,7 @@ impl RoleAdmin {
     /// All roles and superusers for an administrator; otherwise the caller's own role, and those that it inherits.
     pub(crate) fn list_roles(&self, call: &Call) -> v1::ListRolesResponse {
         let state = self.cluster.log.state();
-        let roles = state.roles().filter(|(name, _)| call.sees_role(name));
+        let roles = state.roles().iter().filter(|(name, _)| call.sees_role(name));
         let roles = roles.map(|(name, role)| convert::role(name, role)).collect();
         v1::ListRolesResponse { roles, superusers: call.visible_superusers().to_vec() }
     }
@@ -201,7 +202,8 @@ impl RoleAdmin {
     /// Through memberships, a change of one role can give the admin right to others, or take it. So orphaned join
     /// tokens are revoked before it, which keeps them from becoming valid again, and after it.
     async fn commit_role(&self, call: &Call, name: &str, entry: Entry) -> Changed {
-        let is_admin = || self.cluster.log.state().rights(name).is_some_and(|it| it.may(Right::Admin, Object::Cluster));
+        let is_admin =
+            || self.cluster.log.state().roles().rights(name).is_some_and(|it| it.may(Right::Admin, Object::Cluster));
         self.joins.revoke_orphaned_tokens(call.auth(), None).await?;
 
         let was_admin = is_admin();
@@ -211,7 +213,7 @@ impl RoleAdmin {
             tracing::warn!("cannot revoke orphaned join tokens: {}; see `trefoil token list`", error.message);
         }
 
-        let role = self.cluster.log.state().role(name).map(|found| convert::role(name, found));
+        let role = self.cluster.log.state().roles().get(name).map(|found| convert::role(name, found));
         let is_superuser = call.auth().is_superuser(name);
         Ok(v1::RoleChanged { applied, role, nodes_behind, is_superuser, warning: String::new() })
     }

@@ -54,7 +54,7 @@ pub(crate) fn describe_metrics() {
 fn streams(shared: &Shared) -> Vec<v1::ChangeStreamReport> {
     let state = shared.cluster.load_full();
     let mut streams = BTreeMap::new();
-    for (id, stream) in state.change_streams() {
+    for (id, stream) in state.change_streams().iter() {
         let Some((keyspace, name)) = table_name(&state, id) else { continue };
         // No name resolves to a table that a rewind is loading.
         if state.schema().table_named(&keyspace, &name).is_none_or(|table| table.id != id) {

@@ -72,8 +72,8 @@ impl Voters {
 }
 
 impl Voters {
-    /// Whether `node` must run Raft.
-    pub(in crate::metadata) fn includes(&self, node: NodeId) -> bool {
+    /// Whether `node` must run Raft. Such a node cannot retire.
+    pub fn includes(&self, node: NodeId) -> bool {
         self.sets().any(|set| set.contains(&node))
     }
 

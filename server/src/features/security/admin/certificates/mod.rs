@@ -76,7 +76,7 @@ impl CertificateAdmin {
         let tls = self.tls().ok_or_else(|| refused("this node has no [tls] settings, so it sees no certificates"))?;
 
         let survey = self.survey().await;
-        let is_role = |name: &str| state.role(name).is_some() || call.auth().is_superuser(name);
+        let is_role = |name: &str| state.roles().get(name).is_some() || call.auth().is_superuser(name);
         let (target, revocation) =
             named.resolve(&survey.seen, is_role, force, (now_s(), tls.authorities_expire_s()))?;
         let revocation = Revocation { by: call.role().map(|role| role.to_string()).unwrap_or_default(), ..revocation };
@@ -119,7 +119,7 @@ impl CertificateAdmin {
         }
 
         // A script may do this after each creation of a role, whether or not it has dropped one before.
-        let is_role = matches!(&named, Named::Role(name) if state.role(name).is_some());
+        let is_role = matches!(&named, Named::Role(name) if state.roles().get(name).is_some());
         let mut changed = is_role.then(v1::CertificateChanged::default);
         for (target, revocation) in found {
             let nodes_behind = self.commit(CertificateChange::Reinstate { target }).await?;
