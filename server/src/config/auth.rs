@@ -89,18 +89,17 @@ pub(super) fn check(config: &Config) -> Result<(), Problem> {
     Err(Problem::Value { setting: "auth.required".to_owned(), value: "false".to_owned(), reason })
 }
 
-/// A section with only defaults is written as a comment, so that earlier releases can read the file.
+/// The section as text. The default of `cql_requires_password` is only a comment, because release 0.1.3 has another.
 pub(super) fn text(config: &AuthConfig) -> String {
     let required = config.required.map_or("#required = true".to_owned(), |required| format!("required = {required}"));
     let password =
         if config.cql_requires_password { "#cql_requires_password = true" } else { "cql_requires_password = false" };
-    let rights = if config.cassandra_rights { "cassandra_rights = true" } else { "#cassandra_rights = false" };
     let audit_dir = match &config.audit_dir {
         Some(path) => format!("audit_dir = {}", quoted(&path.to_string_lossy())),
         None => "#audit_dir = \"/var/log/trefoil\"".to_owned(),
     };
 
-    let text = format!(
+    format!(
         "[auth]\n\
          # Whether clients must identify themselves (default true beyond loopback, unless node.allow_insecure is set).\n\
          {required}\n\
@@ -109,16 +108,12 @@ pub(super) fn text(config: &AuthConfig) -> String {
          # Whether the CQL port asks for a password even if a certificate identifies the client (default true).\n\
          {password}\n\
          # Whether creators get rights on their keyspaces and tables, and `write` allows TRUNCATE (default false).\n\
-         {rights}\n\
+         cassandra_rights = {}\n\
          # Where the audit log is written (default: `audit` in data_dir if authentication is required, else nowhere).\n\
          {audit_dir}\n\
          {}",
         Value::from(config.superusers.clone()),
+        config.cassandra_rights,
         line(&AUDIT_MIB, config.audit_mib)
-    );
-
-    if *config != AuthConfig::default() {
-        return text;
-    }
-    text.lines().map(|line| if line.starts_with('#') { format!("{line}\n") } else { format!("#{line}\n") }).collect()
+    )
 }

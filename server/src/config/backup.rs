@@ -102,10 +102,6 @@ pub(super) const DRILL_MIB_PER_S: Number = Number::new(
     "Limit for a drill's downloads, which end after two hours",
 );
 
-/// The settings that earlier releases refuse. A joining node gets them only if they differ from their defaults.
-pub(super) const NEW_SETTINGS: [Number; 6] =
-    [CHECKPOINT_EVERY_MIN, CHECKPOINT_LOG_MIB, KEEP_LOG_DAYS, DRILL_EVERY_H, DRILL_DISK_MIB, DRILL_MIB_PER_S];
-
 const REGION: &str = "the object store's region, such as \"eu-west-1\"";
 const BUCKET: &str = "the name of an existing bucket";
 const PREFIX: &str = "a prefix for all object keys, such as \"trefoil/production\"";

@@ -89,18 +89,13 @@ impl Config {
         superusers.sort();
         superusers.dedup();
 
-        // The file has most of these only as comments while they have their defaults.
+        // The file omits these while they have their defaults, or has them in another form.
         let further = [
-            ("auth.audit_mib", self.auth.audit_mib.to_string()),
-            ("auth.cassandra_rights", self.auth.cassandra_rights.to_string()),
             ("auth.cql_requires_password", self.auth.cql_requires_password.to_string()),
             ("auth.superusers", Value::from(superusers).to_string()),
             ("cluster.initial_members", format!("{} listed", self.cluster.initial_members.len())),
-            ("log.slow_ms", self.log.slow_ms.to_string()),
             ("node.console", (!self.network.is_console_off).to_string()),
             ("node.cql_optional", self.network.cql.as_ref().is_some_and(|cql| cql.is_optional).to_string()),
-            ("replication.link_compression", self.replication.link_compression.name().to_owned()),
-            ("storage.disk_access_mode", self.storage.disk_access_mode.name().to_owned()),
         ];
         values.extend(further.map(|(name, value)| (name.to_owned(), value)));
 

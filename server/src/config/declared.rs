@@ -82,7 +82,7 @@ pub(super) struct Word<T> {
     about: &'static str,
 }
 
-impl<T: Copy + Default + PartialEq> Word<T> {
+impl<T: Copy + Default> Word<T> {
     pub(super) fn new(
         key: &'static str,
         values: impl IntoIterator<Item = T>,
@@ -98,10 +98,8 @@ impl<T: Copy + Default + PartialEq> Word<T> {
     }
 
     pub(super) fn lines(&self, _section: &str, _: &Sizing, value: T) -> String {
-        // Earlier releases refuse these settings, so a default is only a comment.
-        let comment = if value == self.default { "#" } else { "" };
         let [default, value] = [self.default, value].map(self.name);
-        format!("# {} (default {default}).\n{comment}{} = \"{value}\"\n", self.about, self.key)
+        format!("# {} (default {default}).\n{} = \"{value}\"\n", self.about, self.key)
     }
 
     pub(super) fn into_number(self) -> Option<Number> {

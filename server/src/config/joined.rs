@@ -179,27 +179,13 @@ impl Config {
             shared.0.get_mut(section).and_then(Value::as_table_mut).and_then(|section| section.remove(key));
         }
 
-        if let Some(backup) = shared.0.get_mut("backup").and_then(Value::as_table_mut) {
-            if self.backup.as_ref().is_some_and(|backup| backup.upload == super::Upload::Auto) {
-                backup.remove("upload");
-            }
-            if self.backup.as_ref().is_some_and(|backup| !backup.per_region) {
-                backup.remove("per_region");
-            }
-            for setting in super::backup::NEW_SETTINGS {
-                if backup.get(setting.key).and_then(Value::as_integer) == Some(setting.default as i64) {
-                    backup.remove(setting.key);
-                }
-            }
-        }
-
         shared.set("node", "allow_insecure", self.network.allow_insecure);
         if self.network.is_console_off {
             shared.set("node", "console", false);
         }
         if self.auth_settings().is_required {
             shared.set("auth", "required", true);
-            // A node of an earlier release has another default.
+            // A node of release 0.1.3 has another default.
             shared.set("auth", "cql_requires_password", self.auth.cql_requires_password);
         }
 

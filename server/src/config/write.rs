@@ -107,8 +107,6 @@ impl Config {
     }
 
     fn log_text(&self) -> String {
-        // Earlier releases refuse this setting, so its default is only a comment.
-        let slow = if self.log.slow_ms == settings::SLOW_MS.default { commented_line } else { line };
         format!(
             "[log]\n\
              # error, warn, info, debug or trace (default info).\n\
@@ -117,7 +115,7 @@ impl Config {
              format = \"{}\"\n",
             self.log.level.as_str().to_ascii_lowercase(),
             self.log.format
-        ) + &slow(&settings::SLOW_MS, self.log.slow_ms)
+        ) + &line(&settings::SLOW_MS, self.log.slow_ms)
     }
 }
 

@@ -73,16 +73,16 @@ impl NodeValues {
             return true;
         }
 
-        // The default of an earlier release ends with its upgrade.
+        // The default of release 0.1.3 ends with its upgrade.
         let earlier_default = Source::Default.gives("false".to_owned(), String::new());
         let is_chosen = self.values.get(name).is_some_and(|value| *value != earlier_default);
         is_chosen && self.value("auth.required").value != "false"
     }
 
     fn value(&self, name: &str) -> SettingValue {
-        // Earlier releases do not report these settings.
+        // A node without backups does not report these settings.
         let missing = match name {
-            "auth.cassandra_rights" | "backup.per_region" => "false",
+            "backup.per_region" => "false",
             "backup.keep_log_days" => "0",
             _ => "",
         };
@@ -201,13 +201,6 @@ mod tests {
         assert_eq!(compared("backup.bucket", &[("eu", a), ("third", None)]), (false, String::new()));
         assert_eq!(compared("backup.bucket", &by_region), (true, String::new()));
         assert!(!compared("backup.bucket", &[("eu", a), ("eu", b)]).1.is_empty());
-    }
-
-    #[test]
-    fn an_earlier_release_has_no_cassandra_rights() {
-        let beside_old = |value: &str| compared("auth.cassandra_rights", &[("eu", Some(value)), ("us", None)]);
-        assert_eq!(beside_old("false"), (false, String::new()));
-        assert_eq!(beside_old("true").1, "auth.cassandra_rights is true on node 1 and false on node 2");
     }
 
     #[test]

@@ -46,10 +46,10 @@ fn the_cql_port_asks_for_a_password_unless_that_is_turned_off() {
 }
 
 #[test]
-fn cassandra_rights_reach_joining_nodes_only_if_they_are_on() {
+fn cassandra_rights_reach_joining_nodes() {
     for is_on in [false, true] {
         let config = parse(&format!("{LEAST}[auth]\nrequired = true\ncassandra_rights = {is_on}")).unwrap();
         assert_eq!(config.auth_settings().cassandra_rights, is_on);
-        assert_eq!(config.shared_settings().contains("cassandra_rights"), is_on);
+        assert!(config.shared_settings().contains(&format!("cassandra_rights = {is_on}")));
     }
 }

@@ -179,7 +179,7 @@ fn a_budget_that_cannot_hold_the_other_settings_is_refused() {
 fn without_a_budget_or_a_known_memory_the_fixed_defaults_stay() {
     for config in [parse(LEAST).unwrap(), on(Host { memory: None, ..host(1, 64, 1) }, "")] {
         assert_eq!(sizes(&config)[..3], [256; 3]);
-        assert!(!config.to_toml().contains("\nmemory_mib"), "earlier releases refuse the key");
+        assert!(!config.to_toml().contains("\nmemory_mib"), "the budget stays unset");
     }
 }
 
@@ -196,18 +196,18 @@ fn derived_sizes_are_neither_written_nor_passed_to_joining_nodes() {
 }
 
 #[test]
-fn drill_settings_reach_joining_nodes_only_if_they_are_set() {
+fn drill_settings_reach_joining_nodes() {
     let config =
         parse(&format!("{LEAST}[backup]\nregion = \"eu-west-1\"\nbucket = \"backups\"\ndrill_every_h = 0\n")).unwrap();
     assert_eq!(parse(&config.to_toml()).unwrap(), config);
     let shared = config.shared_settings();
-    assert!(shared.contains("drill_every_h = 0") && !shared.contains("drill_disk_mib"), "{shared}");
+    assert!(shared.contains("drill_every_h = 0") && shared.contains("drill_disk_mib"), "{shared}");
 }
 
 #[test]
-fn the_upload_setting_is_checked_and_reaches_joining_nodes_only_if_it_is_set() {
+fn the_upload_setting_is_checked_and_reaches_joining_nodes() {
     let file = |line: &str| parse(&format!("{LEAST}[backup]\nregion = \"eu-west-1\"\nbucket = \"backups\"\n{line}\n"));
-    assert!(!file("").unwrap().shared_settings().contains("upload ="));
+    assert!(file("").unwrap().shared_settings().contains("upload = \"auto\""));
     for line in ["upload = \"all\"", "upload = \"one-zone\""] {
         let config = file(line).unwrap();
         assert_eq!(parse(&config.to_toml()).unwrap(), config);
