@@ -87,7 +87,7 @@ pub(crate) async fn ask_about(
 ) -> Result<v1::NodeRecord, Failure> {
     let (channel, _) = seed::connect(seed, token).await?;
     let response = call(&channel, token, v1::JoinRequest { inquiry: Some(inquiry), ..Default::default() }).await?;
-    response.record.ok_or_else(|| Failure::Transient("it runs a release without --rejoin; upgrade it".to_owned()))
+    response.record.ok_or_else(|| Failure::Transient("its answer has no record of the node".to_owned()))
 }
 
 /// Joins the cluster through the first of `seeds` that answers.

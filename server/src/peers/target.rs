@@ -20,7 +20,8 @@ pub(super) fn check_target(target: u32, own: Option<NodeId>) -> Result<(), Statu
     Err(misdirected(Status::failed_precondition(reason)))
 }
 
-/// Rejects an answer that does not come from `target`. Builds of level 1 send 0 instead of their ID.
+/// Rejects an answer that does not come from `target`. At level 1, which only the migration sees, a
+/// build may send 0 instead of its ID.
 pub(super) fn check_answer(target: NodeId, answered_by: u32, level: Level) -> Result<(), Status> {
     if answered_by == target.0 || (answered_by == 0 && level == Level::ONE) {
         return Ok(());

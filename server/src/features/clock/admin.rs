@@ -80,7 +80,7 @@ impl Survey {
 
         if let Some((node, _)) = self.reports.iter().find(|(_, report)| report.catch_up_end_us.is_none()) {
             return Err(Status::failed_precondition(format!(
-                "cannot resume writes: node {node} is still starting, or runs an older release; wait for it or upgrade it"
+                "cannot resume writes: node {node} is still starting; wait for it"
             )));
         }
 
@@ -135,6 +135,6 @@ mod tests {
             survey.check_clocks().map_err(|status| status.message().to_owned())
         };
         assert_eq!(check(Some(0)), Ok(()));
-        assert!(check(None).is_err_and(|message| message.contains("node 2 is still starting, or runs an older")));
+        assert!(check(None).is_err_and(|message| message.contains("node 2 is still starting; wait for it")));
     }
 }
