@@ -1,8 +1,8 @@
 //! `trefoild serve --join`: turns an empty data directory into that of a new member.
 //!
 //! ```text
-//!   save a key ─► verify a seed ─► fetch the shared settings ─► check settings and ports ─► be admitted
-//!     ─► save certificate and settings ─► save the cluster state
+//!   save a key ─► verify a seed ─► fetch the shared settings ─► check the level, settings and ports
+//!     ─► be admitted ─► save certificate and settings ─► save the cluster state
 //! ```
 //!
 //! The last file completes the join. Before that, every step can be repeated: the cluster recognizes the key, and
@@ -86,7 +86,8 @@ pub(crate) async fn ask_about(
     inquiry: v1::NodeInquiry,
 ) -> Result<v1::NodeRecord, Failure> {
     let (channel, _) = seed::connect(seed, token).await?;
-    let response = call(&channel, token, v1::JoinRequest { inquiry: Some(inquiry), ..Default::default() }).await?;
+    let request = v1::JoinRequest { inquiry: Some(inquiry), ..Default::default() };
+    let response = call(&channel, token, Level::NEWEST, request).await?;
     response.record.ok_or_else(|| Failure::Transient("its answer has no record of the node".to_owned()))
 }
 
@@ -156,6 +157,7 @@ impl Joiner<'_> {
     async fn attempt(&self, seed: &str) -> Result<(), Failure> {
         let (channel, host) = seed::connect(seed, &self.token).await?;
         let offer = self.call(&channel, None).await?;
+        check_level(&channel, &self.token, &self.public_key).await?;
         let (config, settings) = self.settings(&offer, host).map_err(Failure::Final)?;
 
         let node = v1::JoiningNode {
@@ -179,7 +181,7 @@ impl Joiner<'_> {
 
     async fn call(&self, channel: &Channel, node: Option<v1::JoiningNode>) -> Result<v1::JoinResponse, Failure> {
         let request = v1::JoinRequest { public_key: self.public_key.clone().into(), node, ..Default::default() };
-        call(channel, &self.token, request).await
+        call(channel, &self.token, Level::NEWEST, request).await
     }
 
     /// The node's settings, checked before it takes an ID, and the text to store.
@@ -262,8 +264,31 @@ impl Joiner<'_> {
     }
 }
 
-async fn call(channel: &Channel, token: &JoinToken, request: v1::JoinRequest) -> Result<v1::JoinResponse, Failure> {
-    let request = v1::JoinRequest { token: token::format(token), level_max: Level::NEWEST.0, ..request };
+/// Fails if the cluster is below [`Level::RELEASED`], where this build would be admitted but could not start.
+///
+/// An offer does not name the level. But a seed refuses an offer to a build below the cluster's level, so this asks for
+/// one as a build below [`Level::RELEASED`]. The seed must just have made an offer, which rules out other refusals.
+async fn check_level(channel: &Channel, token: &JoinToken, public_key: &[u8]) -> Result<(), Failure> {
+    let needed = Level::RELEASED;
+    let request = v1::JoinRequest { public_key: public_key.to_vec().into(), ..Default::default() };
+
+    match call(channel, token, Level(needed.0 - 1), request).await {
+        Ok(_) => Err(Failure::Final(format!(
+            "the cluster is below level {needed}, which this build needs; upgrade the cluster first (see \
+             docs/upgrading.md)"
+        ))),
+        Err(Failure::Final(_)) => Ok(()),
+        Err(transient) => Err(transient),
+    }
+}
+
+async fn call(
+    channel: &Channel,
+    token: &JoinToken,
+    level_max: Level,
+    request: v1::JoinRequest,
+) -> Result<v1::JoinResponse, Failure> {
+    let request = v1::JoinRequest { token: token::format(token), level_max: level_max.0, ..request };
     let mut client = JoinClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     match timeout(CALL_TIMEOUT, client.join(request)).await {
         Ok(response) => response.map(tonic::Response::into_inner).map_err(|status| classify(&status, token)),
@@ -308,4 +333,50 @@ fn default_port(host: IpAddr) -> u16 {
     let are_free = |first: &u16| (0..=CQL_OFFSET).all(|offset| TcpListener::bind((host, first + offset)).is_ok());
     let steps = if host.is_loopback() { PORT_STEPS_MAX } else { 0 };
     (0..steps).map(|step| PORT + step * PORT_STEP).find(are_free).unwrap_or(PORT)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::{Request, Response};
+    use trefoil_proto::v1::join_server::{Join, JoinServer};
+
+    use super::*;
+
+    /// A seed of a cluster at this level.
+    struct Seed(Level);
+
+    #[tonic::async_trait]
+    impl Join for Seed {
+        async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+            assert!(request.get_ref().node.is_none(), "the check must not ask for admission");
+            if Level(request.get_ref().level_max) < self.0 {
+                return Err(Status::failed_precondition("upgrade it"));
+            }
+            Ok(Response::new(v1::JoinResponse::default()))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_cluster_below_the_released_level_is_refused_before_admission() {
+        let token =
+            JoinToken { cluster: uuid::Uuid::nil(), cluster_name: "test".to_owned(), secret: [0; 20], authority: None };
+
+        for level in [Level::TWO, Level::FIVE, Level::RELEASED, Level::NEWEST] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}", listener.local_addr().unwrap());
+            let services = Server::builder().add_service(JoinServer::new(Seed(level)));
+            let server = tokio::spawn(services.serve_with_incoming(TcpIncoming::from(listener)));
+            let channel = Channel::from_shared(url).unwrap().connect().await.unwrap();
+
+            match check_level(&channel, &token, &[]).await {
+                Ok(()) => assert!(level >= Level::RELEASED),
+                Err(Failure::Final(reason)) => assert!(level < Level::RELEASED, "{reason}"),
+                Err(Failure::Transient(reason)) => panic!("{reason}"),
+            }
+            server.abort();
+        }
+    }
 }
