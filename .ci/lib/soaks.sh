@@ -92,7 +92,7 @@ resize          | --test cluster topology::resize:: | cycles=2 mib=256 vnodes=25
 move-kills      | --test cluster holders::vnodes_leave_ | rounds=2 phases=3 rollback=false strict=true
                 | 3 to 6 to 3 nodes under load, with source, learner and leader killed in each phase; disk use | rounds=1
 upgrade         | --test cluster upgrade_soak:: -- --ignored | releases=target/releases requests=1000 pause_ms=
-                | upgrade from each release and roll back under load; builds those that are not in releases/COMMIT | requests=200
+                | roll to and from 0.1.3 under load, and migrate each older release after a full stop; builds those that are not in releases/COMMIT | requests=200
 cassandra       | --test cluster real_cassandra -- --ignored | write=false
                 | move every type from real Cassandra and back, with cqlsh and DSBulk; write=true renews their files |
 cql-differential | tests/python/cql_differential.py         | seeds=150 first=101 statements=700 seed= nodes=1 show=10

@@ -196,9 +196,9 @@ impl BootstrapHandler {
     /// Serves a call from another node.
     pub async fn handle(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         match (self.log.get(), kind) {
-            (Some(log), CallKind::BootstrapRecord) => Ok(self.introduce(&log.state(), body)?.encode()),
+            (Some(log), CallKind::Birth) => Ok(self.introduce(&log.state(), body)?.encode()),
             (Some(log), _) => log.handle(kind, body).await,
-            (None, CallKind::BootstrapRecord) if self.empty.get().is_some() => {
+            (None, CallKind::Birth) if self.empty.get().is_some() => {
                 let theirs = Hello::decode(body).map_err(|error| CallError::Refused(error.to_string()))?;
                 if let Some(difference) = self.hello().difference(&theirs) {
                     self.different.get_or_init(|| (theirs.peer_address, difference));
@@ -425,7 +425,7 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
     let question = own.encode();
     let others = own.members.iter().map(|member| member.address.as_str()).filter(|at| *at != own.peer_address);
     let asked = others.map(|address| {
-        let call = rpc.call_address(address, CallKind::BootstrapRecord, question.clone(), ANSWER_TIMEOUT);
+        let call = rpc.call_address(address, CallKind::Birth, question.clone(), ANSWER_TIMEOUT);
         async move { (address, call.await) }
     });
 

@@ -2,7 +2,7 @@
 
 pub mod archive;
 pub mod drill;
-pub mod legacy;
+mod legacy;
 pub mod objects;
 pub mod restore;
 

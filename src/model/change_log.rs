@@ -21,7 +21,7 @@ use super::{
 use crate::Result;
 
 /// Changes are stored this many seconds longer than their retention.
-pub(crate) const MARGIN_S: u32 = 3_600;
+pub const MARGIN_S: u32 = 3_600;
 
 /// The only regular column, and the last one.
 pub const VALUE_COLUMN: ColumnId = ColumnId(6);

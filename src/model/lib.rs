@@ -45,6 +45,7 @@ pub mod list;
 pub(crate) mod merge;
 pub(crate) mod mutation;
 #[cfg(test)]
+#[allow(dead_code, reason = "each crate's tests use a part")]
 pub(crate) mod naive;
 pub(crate) mod name;
 pub mod ordered;

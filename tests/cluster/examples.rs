@@ -261,7 +261,7 @@ async fn the_documented_commands_work_on_the_demo_cluster() {
     let (reference, readme) = (page("docs/cli.md"), readme());
     let helps: Vec<Script> = ["trefoil", "trefoild"].into_iter().flat_map(help_texts).collect();
     let found = (readme.examples.len(), reference.examples.len(), helps.len());
-    assert!(found.0 >= 5 && found.1 >= 10 && found.2 >= 20, "too few examples were extracted: {found:?}");
+    assert!(found.0 >= 5 && found.1 >= 12 && found.2 >= 20, "too few examples were extracted: {found:?}");
     let demo = readme.examples.iter().find_map(Example::dev_arguments).expect("the README starts a cluster");
     // The reference shows output, so it runs on untouched data. The README drops the table, so it runs last.
     let scripts: Vec<&Script> = [&reference].into_iter().chain(&helps).chain([&readme]).collect();

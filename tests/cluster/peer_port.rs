@@ -183,7 +183,7 @@ async fn garbage_in_single_questions_is_refused() {
         CallKind::RaftAppend,
         CallKind::RaftVote,
         CallKind::RaftSnapshot,
-        CallKind::BootstrapRecord,
+        CallKind::Birth,
         CallKind::Metadata,
         CallKind::Propose,
         CallKind::Flush,

@@ -83,7 +83,6 @@ fn the_types_of_jiff_are_converted() {
     corresponds(Timestamp::from_second(-2).unwrap(), &Type::Timestamp, Value::Integer(-2_000));
     assert_eq!(stored(Timestamp::from_nanosecond(-1).unwrap(), &Type::Timestamp), Ok(Value::Integer(-1)));
     unreadable::<Timestamp>(&Type::Timestamp, Value::Integer(i64::MIN), "out of range");
-    corresponds(jiff_0_2::Timestamp::from_second(-2).unwrap(), &Type::Timestamp, Value::Integer(-2_000));
 }
 
 #[cfg(feature = "chrono")]
@@ -123,12 +122,12 @@ fn big_decimal_holds_every_decimal() {
     for scale in [i32::MIN, 2, i32::MAX] {
         let unscaled = BigInt::from(-7).pow(201);
         corresponds(
-            BigDecimal::new(unscaled.clone(), scale.into()),
+            BigDecimal::new(unscaled.to_string().parse().unwrap(), scale.into()),
             &Type::Decimal,
             Value::Decimal { scale, unscaled },
         );
     }
-    assert!(stored(BigDecimal::new(BigInt::from(1), 1 << 31), &Type::Decimal).unwrap_err().contains("out of range"));
+    assert!(stored(BigDecimal::new(1.into(), 1 << 31), &Type::Decimal).unwrap_err().contains("out of range"));
 }
 
 #[cfg(feature = "rust_decimal")]

@@ -101,14 +101,14 @@ pub(crate) fn hide_keyspaces(call: &Call, mut topology: v1::Topology) -> v1::Top
 }
 
 /// Removes the purpose of the running plan from a refusal, unless the caller may see plans. It can name a keyspace.
-pub(super) fn hide_plan(call: &Call, state: &ClusterState, message: &mut String) {
+pub(crate) fn hide_plan(call: &Call, state: &ClusterState, message: &mut String) {
     if let Some(plan) = state.topology().plan().filter(|_| !call.may(Right::Monitor, Object::Cluster)) {
         *message = message.replace(&plan.purpose_in_refusal(), "");
     }
 }
 
 /// Denies cancelling a restore unless the caller may drop all of its `tables`.
-pub(super) fn check_cancel(call: &Call, state: &ClusterState, tables: &BTreeSet<TableId>) -> Result<(), Denial> {
+pub(crate) fn check_cancel(call: &Call, state: &ClusterState, tables: &BTreeSet<TableId>) -> Result<(), Denial> {
     let mut keyspaces = tables.iter().filter_map(|id| state.schema().keyspace(state.schema().table(*id)?.keyspace));
     keyspaces.try_for_each(|keyspace| call.require(Right::Schema, Object::Keyspace(&keyspace.name)))
 }

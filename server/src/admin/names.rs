@@ -38,7 +38,7 @@ pub(crate) fn data_members(state: &ClusterState) -> impl Iterator<Item = &Node> 
     state.ring().data_nodes().filter(|node| node.state != NodeState::Gone)
 }
 
-pub(super) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, Status> {
+pub(crate) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, Status> {
     let keyspace = state.schema().keyspace_named(name).map(|keyspace| keyspace.id.0);
     keyspace.ok_or_else(|| {
         let invalid = v1::InvalidDetail::new("there is no such keyspace").table(name, "");
@@ -65,7 +65,7 @@ pub(crate) fn known_node(state: &ClusterState, id: u32) -> Result<NodeId, Status
 }
 
 /// The names of a table and its keyspace.
-pub(super) fn table_name(state: &ClusterState, id: TableId) -> Option<(String, String)> {
+pub(crate) fn table_name(state: &ClusterState, id: TableId) -> Option<(String, String)> {
     let table = state.schema().table(id)?;
     Some((state.schema().keyspace(table.keyspace)?.name.clone(), table.name.clone()))
 }

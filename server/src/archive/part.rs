@@ -91,7 +91,12 @@ impl Archive {
     }
 
     /// The number of the first chunk that a restore from a snapshot with this position and time needs.
-    pub(crate) async fn first_chunk(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
+    pub(crate) async fn first_chunk_after(
+        &self,
+        end: End,
+        position: Position,
+        made_at: Stamp,
+    ) -> Result<u64, StepError> {
         let mut number = end.number + 1;
         while number > 1 {
             // A missing chunk was pruned. If a damaged chunk is needed after all, the driver finds the gap.
@@ -115,7 +120,7 @@ impl Archive {
         now: Stamp,
     ) -> Result<Part, StepError> {
         let end = self.end().ok_or(StepError::LogUnknown)?;
-        let first_chunk = self.first_chunk(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
+        let first_chunk = self.first_chunk_after(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
         Ok(part_of(self.identity, backup, snapshot, state, first_chunk, |meta| marked_keys.suffix(&meta.hash), now))
     }
 }

@@ -93,7 +93,7 @@ mod tests {
         let closed = listener.local_addr().expect("its address").to_string();
         drop(listener);
         let asked = PeerClient::default()
-            .call(&Caller::default(), &closed, CallKind::BootstrapRecord, Bytes::new(), Duration::from_secs(5))
+            .call(&Caller::default(), &closed, CallKind::Birth, Bytes::new(), Duration::from_secs(5))
             .await;
         let error = CallError::from(asked.expect_err("nobody listens"));
         assert!(matches!(error, CallError::NotSent(_)), "{error}");

@@ -162,7 +162,7 @@ async fn ask(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<(N
 async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<HandshakeReply> {
     let begin = begin.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
     let body = Bytes::from(v1::Greeting { begin }.encode_to_vec());
-    let answer = rpc.call(node, v1::CallKind::Handshake, body, ASK_PATIENCE).await.ok()?;
+    let answer = rpc.call(node, v1::CallKind::Greet, body, ASK_PATIENCE).await.ok()?;
     let replied =
         read(answer).inspect_err(|reason| tracing::error!(peer = node.0, reason, "cannot decode a handshake response"));
     replied.ok()

@@ -1,6 +1,9 @@
 //! Judges parts that were made below cluster level 3. A backup that was running when such a cluster stopped may still
 //! complete with them.
 
+#[cfg(test)]
+mod tests;
+
 use trefoil_meta::metadata::{ClusterState, Level};
 use trefoil_model::catch_up::AHEAD_MAX_US;
 use trefoil_model::{Result, Stamp};
@@ -20,7 +23,7 @@ pub(crate) fn follows_origins(logs: &[(&Part, &[LogChunkHead])]) -> Result<bool>
 /// Whether the node of `part` had yet to load an open, restored table of `scope` at any time since the backup began.
 /// Its files then lack data that no mutation ID accounts for, so the part must not count. `heads` are the node's, from
 /// the part's first log chunk on; `at_cut` is the newest state that any node knew at the cut.
-pub fn lacks_restored_data(
+pub(crate) fn lacks_restored_data(
     part: &Part,
     heads: &[LogChunkHead],
     at_cut: &ClusterState,

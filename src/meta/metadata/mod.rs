@@ -73,9 +73,7 @@ mod transition;
 mod validate;
 
 pub use apply::{Applied, Verdict, apply, initial_state};
-#[cfg(test)]
-pub(crate) use change_streams::REREAD;
-pub use change_streams::{ChangeStream, ChangeStreams, Resets};
+pub use change_streams::{ChangeStream, ChangeStreams, REREAD, Resets};
 pub use encoding::snapshot::{decode_definition, decode_table, encode_table};
 pub use entry::{BootstrapRecord, Entry, Member};
 pub(crate) use history::{Fact, HistoryRecord, removals_between};

@@ -93,7 +93,7 @@ impl IncarnationWatermarks {
     }
 
     /// Settles all incarnations of these origins.
-    pub(crate) fn retire(&mut self, (first, last): Origins) {
+    pub fn retire(&mut self, (first, last): Origins) {
         let start = self.retired.partition_point(|(_, end)| end.saturating_add(1) < first);
         let end = self.retired.partition_point(|(start, _)| *start <= last.saturating_add(1));
         let touching = &self.retired[start..end];

@@ -277,7 +277,7 @@ impl Sstable {
     }
 
     /// The stored bytes of a range that a [`super::BlockCopy`] of this file asks for.
-    pub(crate) fn read_stored(&self, range: std::ops::Range<u64>) -> Result<Bytes> {
+    pub fn read_stored(&self, range: std::ops::Range<u64>) -> Result<Bytes> {
         read_at(&*self.file, range.start, (range.end - range.start) as usize)
     }
 

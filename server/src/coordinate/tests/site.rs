@@ -17,11 +17,11 @@ use trefoil_model::{
     ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, Direction, Identity, NodeId, ReadCommand, Slice, Stamp,
     TableId, TableOptions, Target, Timestamp, Type, VnodeBits,
 };
+use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
 use trefoil_proto::v1::peer_reply::Result as PeerResult;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
-use trefoil_proto::{convert, v1};
 use trefoil_storage::received::id_allocator::{HybridClock, MutationIdAllocator};
 use trefoil_storage::store::{Access, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;

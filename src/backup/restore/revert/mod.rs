@@ -46,7 +46,7 @@ pub use survey::{Interval, Survey, Touched};
 
 use trefoil_model::codec::row::view::{CellView, KindView, Part, RowView};
 use trefoil_model::codec::{CheckedRecord, RecordKind, Reversal, RevertedColumns};
-use trefoil_model::{ColumnId, Result, Stamp};
+use trefoil_model::{ColumnId, Result};
 
 /// The writes of another revert are never selected: they would bring its accident back.
 fn selects(reversal: &Reversal, record: &CheckedRecord) -> Result<bool> {

@@ -11,7 +11,7 @@
 
 use trefoil_meta::metadata::{ClusterState, Conflict, Conflicts, Entry, RepairChange};
 use trefoil_model::tie::{CellId, Tie, with_hashed_values};
-use trefoil_model::{NodeId, Result, Row, wire_as, wire_struct};
+use trefoil_model::{NodeId, Result, Row, wire_struct};
 use trefoil_storage::received::ReceivedSet;
 
 use super::content::Content;

@@ -1,10 +1,9 @@
 //! The encodings that only audit messages need. `docs/formats.md` describes the messages.
 
 use bytes::Bytes;
-use trefoil_model::codec::entry::{put_deletion, read_deletion};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::{LIST_ITEMS_MAX, Wire, too_long};
-use trefoil_model::{Deletion, Result, Vnode, wire_as};
+use trefoil_model::{Result, Vnode, wire_as};
 
 /// A value that is sent as a whole message, or as a part of an answer.
 pub(super) trait Body: Wire {

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use trefoil_meta::metadata::Epoch;
 use trefoil_model::codec::compress::{put_block, read_block};
 use trefoil_model::codec::mutation::{MutationParts, decode_mutation, encode_mutation};
-use trefoil_model::codec::position::{put_position, read_position};
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::{
-    Bound, KeyspaceId, Mutation, NodeId, PagePosition, PartitionKey, Result, Stamp, TableId, Vnode, wire_as, wire_enum,
+    Bound, KeyspaceId, Mutation, NodeId, PagePosition, PartitionKey, Result, Stamp, TableId, Vnode, wire_enum,
     wire_struct,
 };
 use trefoil_storage::received::reported_state::ReportedState;

@@ -38,7 +38,7 @@ const UNCONFIRMED: Stamp = Stamp(i64::MAX);
 
 /// The increment of [`Resets::gap`], from level 5 on, when only rows that replicas have recorded as changed can differ.
 /// Other causes are counted in the lower bits.
-pub(crate) const REREAD: u64 = 1 << 48;
+pub const REREAD: u64 = 1 << 48;
 
 /// The change stream of one table.
 #[derive(Debug, Clone, PartialEq, Eq)]

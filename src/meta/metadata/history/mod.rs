@@ -204,7 +204,7 @@ impl DataHistory {
     }
 
     /// The records, oldest first.
-    pub(crate) fn records(&self) -> &[HistoryRecord] {
+    pub fn records(&self) -> &[HistoryRecord] {
         &self.records
     }
 

@@ -9,11 +9,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trefoil_model::codec::types::{UserTypes, put_type, take_type};
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::column_match::{ColumnMatch, Fate};
-use trefoil_model::{AlterTable, Column, ColumnKind, Error, KeyspaceId, Result, Table, Type, wire_as, wire_struct};
+use trefoil_model::{AlterTable, Column, ColumnKind, Error, KeyspaceId, Result, Table, Type, wire_struct};
 
 use super::Schema;
 use crate::metadata::{ClusterState, Entry, Level};

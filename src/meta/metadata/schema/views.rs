@@ -9,13 +9,10 @@ use std::sync::Arc;
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
 use trefoil_model::cold::{ColdSort, CollectMap};
-use trefoil_model::{
-    Column, ColumnKind, Error, InertValue, KeyspaceId, Order, Result, Table, Type, View, ViewAction, ViewChange,
-    ViewCondition, wire_as, wire_enum, wire_struct,
-};
+use trefoil_model::{Column, ColumnKind, Error, KeyspaceId, Order, Result, Table, Type, View, ViewAction, ViewChange};
 
 use super::indexes::free_name;
-use super::{Schema, SchemaEditor, inert};
+use super::{Schema, SchemaEditor};
 use crate::metadata::apply::{Applied, Verdict, absent, already_exists};
 use crate::metadata::refusal::{Reason, Refusal};
 use crate::metadata::validate;

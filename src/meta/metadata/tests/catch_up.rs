@@ -1,9 +1,5 @@
 //! Restores that finish on a quorum. Nodes 1 and 5 share zone eu/a, 2 is eu/b, 3 is eu/c, and 4 is in another region.
 
-use trefoil_backup::legacy::lacks_restored_data;
-use trefoil_backup::objects::{LogChunkHead, Part, Scope, StateAt};
-use trefoil_model::Stamp;
-
 use super::restore::{after, begun};
 use super::*;
 
@@ -65,51 +61,6 @@ fn dropped_and_truncated_tables_need_no_catching_up() {
     assert_eq!(truncated.loads().catch_ups().count(), 0);
     let cancelled = after(&loaded(&[("eu", 3)], &[1]), 10, &Entry::RestoreGivenUp(begun().restore));
     assert!(cancelled.loads.is_empty() && cancelled.is_dropped(T));
-}
-
-/// The node took its snapshot before it had loaded, and had caught up by the time that its part was written.
-#[test]
-fn the_part_of_a_node_that_caught_up_during_a_backup_does_not_count() {
-    const SECOND: i64 = 1_000_000;
-    let pending = loaded(&[("eu", 3)], &[1, 2, 5]);
-    let done = after(&pending, 10, &task(3));
-    let lacks = |node: u32, scope: Scope, began_s: i64| {
-        let part = Part {
-            cluster: done.cluster(),
-            backup: Uuid::nil(),
-            node: NodeId(node),
-            vnode_bits: done.ring().vnode_bits(),
-            made_at: Stamp(60 * SECOND),
-            position: Default::default(),
-            first_chunk: 1,
-            highest: Stamp(0),
-            tables: Vec::new(),
-            files: Vec::new(),
-            received: Default::default(),
-            state: done.encode().into(),
-            sections: Default::default(),
-        };
-        let known =
-            |state: &ClusterState, at_s| StateAt { applied_at: Stamp(at_s * SECOND), state: state.encode().into() };
-        let head = LogChunkHead {
-            cluster: part.cluster,
-            node: part.node,
-            number: 1,
-            from: part.position,
-            to: part.position,
-            reported: part.made_at,
-            made_at: part.made_at,
-            records: 0,
-            stamps: None,
-            names: Default::default(),
-            states: vec![known(&pending, 10), known(&done, 30)],
-        };
-        lacks_restored_data(&part, &[head], &done, scope, Stamp(began_s * SECOND)).unwrap()
-    };
-    assert!(lacks(3, Scope::All, 20) && lacks(3, Scope::Table(T), 5));
-    assert!(!lacks(3, Scope::All, 40), "it had caught up before");
-    assert!(!lacks(2, Scope::All, 20), "it had loaded");
-    assert!(!lacks(3, Scope::Table(TableId(Uuid::from_u128(1))), 20), "another table");
 }
 
 #[test]

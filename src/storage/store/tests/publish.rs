@@ -32,7 +32,7 @@ fn table(node: &Node) -> Arc<Table> {
 /// Copies the table's first file to a new one.
 fn write(node: &Node, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
     let source = table(node).view().files[0].clone();
-    let mut builder = new.create(&node.store.manifest, &table(node).spec(), source.meta.stamps, (1, 1), Age::Young)?;
+    let mut builder = new.create(&node.store.manifest, &table(node).spec(), source.meta.stamps, Age::Young)?;
     let mut fragments = source.sstable.scan_sequentially()?;
     while let Some(fragment) = fragments.next()? {
         builder.add(&fragment)?;

@@ -440,7 +440,7 @@ async fn a_restore_that_was_under_way_when_a_part_was_made_is_told_behind_it() {
         ship(2).await;
         alone.archive.learned(&after, Stamp(3)).unwrap();
         ship(3).await;
-        let first = alone.archive.first_chunk(alone.archive.end().unwrap(), end.to, made_at).await.unwrap();
+        let first = alone.archive.first_chunk_after(alone.archive.end().unwrap(), end.to, made_at).await.unwrap();
         assert_eq!(first, end.number + 1);
         let mut reported = Vec::new();
         while let Some(head) = alone.archive.chunk_head(NODE, first + reported.len() as u64).await.unwrap() {

@@ -7,7 +7,6 @@ use tokio::runtime::Handle;
 use tonic::Code;
 use trefoil_backup::restore::adapter::Adaptation;
 use trefoil_backup::restore::hazards::{Hazard, Recovery};
-use trefoil_backup::restore::partitions::ColumnMatch;
 use trefoil_meta::metadata::{ClusterState, Epoch};
 use trefoil_model::{LiveColumns, PartitionKey, Stamp};
 use trefoil_proto::v1;

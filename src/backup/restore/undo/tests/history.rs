@@ -33,7 +33,7 @@ fn of_second(entry: Entry) -> Entry {
 /// Announces and begins the undo of the second TRUNCATE.
 fn undoing_second(before: &ClusterState, here: &ClusterState) -> ClusterState {
     let notice = UndoNotice { undo: UNDO, old_through: None, old: OldTimestamps::default(), until: AT };
-    let begun = of_second(here, entry(&planned(before, here).unwrap()));
+    let begun = of_second(entry(&planned(before, here).unwrap()));
     after(here, &[Entry::UndoAnnounced([(LIVE, notice)].into()), begun])
 }
 
