@@ -160,13 +160,13 @@ impl PeerEvents for LanePort {
         if kind == K::Addresses {
             return self.port.exchange_addresses(body);
         }
-        if kind == K::Handshake {
+        if kind == K::Greet {
             return self.port.answer_handshake(from, body);
         }
         if let Some(admin) = self.port.admin.get().filter(|_| kind == K::Certificate) {
             return admin.joins.answer_certificate(from, body).await;
         }
-        if kind == K::BootstrapRecord {
+        if kind == K::Birth {
             certificate::check_request(from, &body)?;
         }
 

@@ -14,7 +14,7 @@ use trefoil_model::codec::mutation::{encode_mutation, unpack_mutation};
 use trefoil_model::list::removal_mark;
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, ColumnId, Complex, KeyspaceId, LiveColumns, Mutation, MutationId, NodeId, Row,
-    Timestamp,
+    Stamp, Timestamp,
 };
 use trefoil_storage::vfs::Vfs;
 use trefoil_storage::vfs::memory::MemoryVfs;

@@ -55,7 +55,7 @@ pub struct DataHistory {
 
 /// One thing that happened to a table or a keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HistoryRecord {
+pub struct HistoryRecord {
     /// The entry that caused it.
     pub(crate) epoch: Epoch,
     /// When that entry was proposed. If the entry carries no time, this is the time of the previous record.
