@@ -213,7 +213,7 @@ pub fn serial_message(data: &[u8]) {
 }
 
 pub fn peer_batch(data: &[u8]) {
-    use convert::link_frames::{Frame, take_frame};
+    use trefoil_convert::link_frames::{Frame, take_frame};
     let mut framed = bytes::BytesMut::from(data);
     while let Ok(Frame::Message(message)) = take_frame(&mut framed, 1 << 10) {
         assert!(message.len() <= 1 << 10 && data[..data.len() - framed.len()].ends_with(&message));
