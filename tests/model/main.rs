@@ -50,7 +50,9 @@ fn the_store_agrees_with_the_model() {
         Some(seed) => (1, seed),
         None => (soak::count("steps", STEPS), soak::parameter("first").unwrap_or(1)),
     };
-    let (mut done, mut reported, mut with_newest) = (0, 0, 0);
+    let mut done = 0;
+    let mut reported = 0;
+    let mut with_newest = 0;
     let mut seed = first_seed;
     while done < wanted {
         let history = source::history(seed);

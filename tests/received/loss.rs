@@ -35,7 +35,8 @@ impl Node {
         if run.open || !run.handshakes_due.remove(&from) {
             return;
         }
-        let (clock, clock_bound) = (replied.clock, run.clock_bound_found);
+        let clock = replied.clock;
+        let clock_bound = run.clock_bound_found;
         if !run.exchange.take_handshake_reply(from, replied, clock_bound, instant).is_empty() {
             self.withdraw(instant, effects);
         }

@@ -206,7 +206,8 @@ mod tests {
         memory.create_dir(Path::new("/node")).unwrap();
         let clock_bound = ClockBoundFile::new(memory.clone(), Path::new("/node"));
         let heard = Arc::new(HeardClocks::open(memory, Path::new("/node")).unwrap());
-        let (found, reported) = (Stamp(clock::wall_us() - 100_000_000), Stamp(clock::wall_us() - 50_000_000));
+        let found = Stamp(clock::wall_us() - 100_000_000);
+        let reported = Stamp(clock::wall_us() - 50_000_000);
         clock_bound.write(found).unwrap();
         let begin = async || {
             let before = PreviousRuns { identity, store: &store, clock_bound: &clock_bound, heard: heard.clone() };

@@ -191,7 +191,9 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         zone: member.zone.clone(),
         initial_members: vec![member],
     };
-    let (handler, vfs, data) = (BootstrapHandler::new(config, None, None), MemoryVfs::new(), Path::new("data"));
+    let handler = BootstrapHandler::new(config, None, None);
+    let vfs = MemoryVfs::new();
+    let data = Path::new("data");
     vfs.create_dir(data).unwrap();
     let rpc = Arc::new(AddressBook::new(handler.clone(), Default::default()));
     let log = bootstrap::enter(&handler, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();

@@ -7,7 +7,6 @@ mod history;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
 use bytes::Bytes;
 use trefoil_meta::metadata::{Entry, Epoch, apply};
 use trefoil_model::codec::CheckedRecord;
@@ -22,6 +21,8 @@ use super::{DrillLedger, Finding, Judge, Outcome, Plan, Reference, Scratch, Summ
 use crate::objects::{Coverage, LogChunk, LogChunkHead, Part, Scope};
 use crate::restore::{Findings, Owned, PointInTime, Replay, Source, TableLoad, holds_token};
 use history::{History, NODE};
+
+use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
 
 const SEEDS: u64 = 60;
 const SCRATCH: &str = "/scratch";

@@ -246,7 +246,8 @@ mod tests {
     }
 
     fn found(purged: i64) -> Vec<(NodeId, Result<Found, String>)> {
-        let (reported, purged) = (Some(Default::default()), Stamp(purged));
+        let reported = Some(Default::default());
+        let purged = Stamp(purged);
         vec![(NODES[1], Ok(Found { placement: 1, reported, known_through: purged, reconciled: purged, purged }))]
     }
 

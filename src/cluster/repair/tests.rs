@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::naive::{partition_key, row_key, static_value};
 use trefoil_meta::ring::{Node, NodeState, RegionNumber, Replica, Ring, Zone, ZoneNumber};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
@@ -15,6 +14,7 @@ use trefoil_storage::received::reported_state::IncarnationWatermarks;
 use uuid::Uuid;
 
 use super::*;
+use crate::naive::{partition_key, row_key, static_value};
 
 const OWN: NodeId = NodeId(1);
 

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::arbitrary::{Users, any_type};
 use proptest::prelude::*;
 use trefoil_model::{
     AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
@@ -15,6 +14,7 @@ use trefoil_model::{
 };
 
 use super::*;
+use crate::arbitrary::{Users, any_type};
 
 fn column(name: &str, ty: Type, kind: ColumnKind) -> ColumnDefinition {
     ColumnDefinition { name: name.to_owned(), ty, kind }

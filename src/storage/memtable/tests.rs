@@ -5,10 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::naive::{
-    Naive, any_direction, any_mutation, any_slices, delete_rows, deletion, partition_key, row_key, rows, rows_between,
-    static_value, value,
-};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::mutation::encode_mutation;
@@ -21,6 +17,10 @@ use trefoil_model::{
 use super::arena::Arena;
 use super::rows::Rows;
 use super::{MemoryRows, Memtable};
+use crate::naive::{
+    Naive, any_direction, any_mutation, any_slices, delete_rows, deletion, partition_key, row_key, rows, rows_between,
+    static_value, value,
+};
 
 mod large_rows;
 

@@ -296,7 +296,8 @@ fn names_count_per_slice_of_a_keyspace() {
 /// Watermarks, and the same as one number for each of the origins 1 to 12.
 fn watermarks() -> impl Strategy<Value = (IncarnationWatermarks, [u64; 12])> {
     proptest::collection::vec((0..3, 1..=12_u32, 0..4_u32), 0..12).prop_map(|steps| {
-        let (mut watermarks, mut model) = (IncarnationWatermarks::default(), [0; 12]);
+        let mut watermarks = IncarnationWatermarks::default();
+        let mut model = [0; 12];
         for (kind, origin, number) in steps {
             let (at, below, last) = (origin as usize - 1, u64::from(number), (origin + number).min(12));
             if kind == 0 {

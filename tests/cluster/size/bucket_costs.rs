@@ -76,7 +76,8 @@ impl History {
 
     fn add_day(&self, day: u64) -> IndexEntry {
         self.objects.set_now_s(midnight(day).0 / SECOND_US);
-        let (mut parts, mut chunks) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut chunks = Vec::new();
         for node in (1..=ZONES.len() as u32).map(NodeId) {
             let part = self.part(node, day);
             let object = self.put(&part.key(), part.encode());
@@ -107,7 +108,9 @@ impl History {
 
     /// Also stores its files. Neither a plan nor a prune reads them, so they are noise.
     fn part(&self, node: NodeId, day: u64) -> Part {
-        let (at, first_chunk, known) = (midnight(day), day * CHUNKS_PER_DAY + 1, spec(&self.table));
+        let at = midnight(day);
+        let first_chunk = day * CHUNKS_PER_DAY + 1;
+        let known = spec(&self.table);
         let file = |number: u64| {
             let number = (day * 100 + u64::from(node.0)) * FILES_PER_PART + number;
             let body = noise(number as i64, 64);

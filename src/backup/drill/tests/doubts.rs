@@ -1,6 +1,5 @@
 //! Moves, TRUNCATE and backdated writes during a drill: they explain a difference, and do not prevent a proof.
 
-use crate::naive::{TABLE, delete_rows, rows, value};
 use trefoil_meta::metadata::{
     Entry, Plan, PlanStart, ReplicasMerged, RestoreBegun, Rewind, RewoundTable, Target, TopologyChange, UndoBegun,
     UndoNotice,
@@ -12,6 +11,7 @@ use uuid::Uuid;
 use super::history::History;
 use super::{CANARY, begin, drill, plan};
 use crate::drill::{DrillLedger, Verdict};
+use crate::naive::{TABLE, delete_rows, rows, value};
 
 /// The verdict if `change` happens during a drill, and the backup lacks a record or does not.
 fn verdict_after(is_lost: bool, change: impl FnOnce(&mut History)) -> Verdict {

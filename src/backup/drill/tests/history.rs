@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::naive::{CLUSTERING, TABLE, delete_rows, deletion, partition_key, rows, static_value, value};
 use bytes::Bytes;
 use trefoil_meta::metadata::{BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, apply, initial_state};
 use trefoil_meta::ring::Zone;
@@ -17,6 +16,8 @@ use trefoil_storage::compaction::Unpaced;
 use trefoil_storage::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
+
+use crate::naive::{CLUSTERING, TABLE, delete_rows, deletion, partition_key, rows, static_value, value};
 
 pub(super) const NODE: NodeId = NodeId(1);
 

@@ -123,7 +123,8 @@ fn a_batch_is_completed_from_its_entry_until_its_deletion() {
 #[test]
 fn a_part_that_is_too_late_as_of_the_time_is_dropped_and_reported() {
     let (world, last) = (World::new(), after_s(i64::from(LATENESS_S)));
-    let (chunk, too_late) = (world.chunk(None, after_s(9_000)), Stamp(last.0 + 1));
+    let chunk = world.chunk(None, after_s(9_000));
+    let too_late = Stamp(last.0 + 1);
     let parts = world.search(&chunk, last).1;
     assert_eq!((parts.of_table(TABLE).len(), parts.warning(TABLE, "ks.t")), (1, None));
     let parts = world.search(&chunk, too_late).1;

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{CLUSTERING, TABLE, delete_rows, partition_key, row_key, rows, value};
 use trefoil_meta::metadata::{
     BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RestoreBegun, RestoredTable, apply, initial_state,
 };
@@ -27,6 +26,7 @@ use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 
 use crate::archive::{Mark, part_of};
+use crate::naive::{CLUSTERING, TABLE, delete_rows, partition_key, row_key, rows, value};
 use crate::objects::formats::sections::PartSections;
 use crate::objects::{LogChunk, LogChunkHead, Manifest, Part, RequiredRegions, Scope};
 use crate::restore::partitions::VisibleRows;

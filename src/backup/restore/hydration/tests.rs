@@ -5,9 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{
-    CLUSTERING, TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value,
-};
 use parking_lot::Mutex;
 use proptest::prelude::{ProptestConfig, prop, proptest};
 use trefoil_model::codec::vnode_set::VnodeSet;
@@ -28,6 +25,9 @@ use trefoil_storage::vfs::memory::MemoryVfs;
 use uuid::Uuid;
 
 use super::{Hydration, OpenFiles, Remainder, attach_local};
+use crate::naive::{
+    CLUSTERING, TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value,
+};
 use crate::objects::StoredFile;
 use crate::restore::{BaseBucket, Checkpoint, Extract, Owned, Step};
 

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::naive::{Naive, TABLE, any_mutation_without_counters, partition_key};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
@@ -16,6 +15,7 @@ use trefoil_model::{
 use trefoil_storage::sstable::FragmentStream;
 
 use super::{LiveBatch, Overlap, PartitionOverlap, Verdict};
+use crate::naive::{Naive, TABLE, any_mutation_without_counters, partition_key};
 use crate::restore::adapter::{Adaptation, Adapter};
 use crate::restore::partitions::tests::{Fragments, fragments};
 use crate::restore::partitions::{VisibleRows, with_timestamp};

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, partition_key, row_key};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::mutation::decode_mutation;
@@ -17,6 +16,7 @@ use uuid::Uuid;
 
 use super::rewrite::newest_timestamp;
 use super::*;
+use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, partition_key, row_key};
 
 /// Some generated cells have expired by then, and others have not.
 const NOW_S: i64 = 100;

@@ -199,13 +199,13 @@ fn damaged() -> trefoil_model::Error {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use crate::naive::{rows, value};
     use trefoil_model::codec::RecordKind;
     use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId, PartitionKey, Stamp};
 
     use super::super::Batches;
     use super::super::tests::{WINDOW, spool};
     use super::*;
+    use crate::naive::{rows, value};
 
     const MEMORY_BYTES: usize = 256 << 10;
 

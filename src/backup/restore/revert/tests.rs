@@ -6,7 +6,6 @@ mod sizes;
 
 use std::path::Path;
 
-use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, deletion, partition_key, row_key, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::PaxosTag;
@@ -22,6 +21,7 @@ use trefoil_storage::vfs::memory::MemoryVfs;
 use super::repeats::digest;
 use super::spool::Spool;
 use super::*;
+use crate::naive::{self, Naive, TABLE, any_mutation_without_counters, deletion, partition_key, row_key, value};
 use crate::restore::partitions::tests::{Fragments, fragments};
 use crate::restore::partitions::{KeyedRow, VisibleRows};
 

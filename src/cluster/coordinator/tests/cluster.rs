@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::naive::TABLE;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use trefoil_model::{
@@ -15,6 +14,7 @@ use crate::coordinator::{
     Consistency, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Requirement, Unavailable, Want,
     digest, indices,
 };
+use crate::naive::TABLE;
 
 /// What is wrong with a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

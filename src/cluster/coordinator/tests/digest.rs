@@ -1,6 +1,5 @@
 //! Digests: equal where replicas have the same writes, whatever each has let go of; different in every other case.
 
-use crate::naive::{any_mutation, deletion, partition_key, row_key, rows, value};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::{Entries, Trust, put_entry};
@@ -13,6 +12,7 @@ use trefoil_storage::compaction::Purge;
 use super::cluster::{Cluster, whole_table};
 use super::replica::{PARTITIONS, Replica};
 use crate::coordinator::{Consistency, Unseen, digest};
+use crate::naive::{any_mutation, deletion, partition_key, row_key, rows, value};
 
 const KEYS: i32 = 6;
 const NOW_S: i64 = 100;

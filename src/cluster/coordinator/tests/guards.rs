@@ -1,6 +1,5 @@
 //! What a page meets on its way to its rows: tombstones, and rows that are too large to say nothing about.
 
-use crate::naive::{deletion, partition_key, row_key, value};
 use bytes::Bytes;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{
@@ -9,6 +8,7 @@ use trefoil_model::{
 };
 
 use crate::coordinator::{Assembler, LargeRow, Next, PageLimits, ReadAnswer, ReadGuards, Resume};
+use crate::naive::{deletion, partition_key, row_key, value};
 
 const NOW_S: i64 = 100;
 

@@ -1,9 +1,5 @@
 //! Whole reads, page by page, against what one replica that was told everything would show.
 
-use crate::naive::{
-    TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, rows_between, static_value,
-    value,
-};
 use proptest::prelude::*;
 use proptest::sample::select;
 use rand::SeedableRng;
@@ -17,6 +13,10 @@ use super::cluster::{Cluster, Fault, whole_table};
 use super::replica::{PARTITIONS, Replica, keys};
 use crate::coordinator::{
     Assembler, Consistency, Extent, Next, PageLimits, PagingState, ReadAnswer, ResultRow, Resume, Start,
+};
+use crate::naive::{
+    TABLE, any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, rows_between, static_value,
+    value,
 };
 
 const KEYS: i32 = 6;

@@ -1,11 +1,11 @@
 //! Paging states: what a client may hand back, and what it may not.
 
-use crate::naive::{partition_key, row_key};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::{PagePosition, RowPosition, Token};
 
 use crate::coordinator::{PagingState, Resume, Start};
+use crate::naive::{partition_key, row_key};
 
 fn any_position() -> impl Strategy<Value = PagePosition> {
     let row = prop_oneof![

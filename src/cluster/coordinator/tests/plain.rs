@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::naive::{any_mutation, rows, value};
 use proptest::prelude::*;
 use trefoil_model::{ColumnId, LiveColumns, Mutation, Page, ReadCommand, Row, Timestamp};
 
@@ -11,6 +10,7 @@ use super::replica::{PARTITIONS, Replica};
 use crate::coordinator::{
     Assembler, Extent, PageLimits, PlainRows, ReadAnswer, ReadGuards, Unseen, digest, read_repair,
 };
+use crate::naive::{any_mutation, rows, value};
 
 fn page_of(history: &[Mutation], command: &ReadCommand) -> Page {
     let mut replica = Replica::default();

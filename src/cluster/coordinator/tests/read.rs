@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::naive::{deletion, partition_key, row_key, rows, value};
 use trefoil_model::{Durability, Fragment, PageEnd, ReadCommand, Row, Slice, Target};
 
 use super::cluster::{Cluster, Fault, whole_table};
@@ -10,6 +9,7 @@ use super::replica::Replica;
 use crate::coordinator::{
     Consistency, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, Requirement, Want, digest,
 };
+use crate::naive::{deletion, partition_key, row_key, rows, value};
 
 const P: u8 = 1;
 

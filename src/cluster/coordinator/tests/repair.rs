@@ -1,6 +1,5 @@
 //! Merges of differing answers against replicas that were told everything.
 
-use crate::naive::{any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::entry::put_entry;
@@ -13,6 +12,7 @@ use trefoil_model::{
 use super::cluster::whole_table;
 use super::replica::{Replica, encoded, keys};
 use crate::coordinator::read_repair::{decode, merge};
+use crate::naive::{any_direction, any_mutation, any_slices, deletion, partition_key, row_key, rows, value};
 
 const KEYS: i32 = 6;
 

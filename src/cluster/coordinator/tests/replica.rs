@@ -1,12 +1,13 @@
 //! A replica as `model/query.rs` promises it: it answers what it holds, up to a limit, and says how far it got.
 
-use crate::naive::{Naive, partition_key};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
 use trefoil_model::{
     Bound, Direction, Fragment, Mutation, Page, PageEnd, PagePosition, PartitionHeader, PartitionKey, ReadCommand, Row,
     RowPosition, Slice, Target,
 };
+
+use crate::naive::{Naive, partition_key};
 
 /// Partitions of the tests have numbers below this.
 pub(super) const PARTITIONS: u8 = 5;

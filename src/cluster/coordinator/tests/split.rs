@@ -1,12 +1,12 @@
 //! Repair mutations that are too large for one log record.
 
-use crate::naive::{Naive, any_mutation, rows};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::mutation::{decode_mutation, encode_mutation};
 use trefoil_model::{Cell, CellKind, ColumnId, Complex, Direction, Mutation, Row, Slice, Timestamp};
 
 use crate::coordinator::split::split;
+use crate::naive::{Naive, any_mutation, rows};
 
 fn encoded(mutation: &Mutation) -> Vec<u8> {
     let mut bytes = Vec::new();

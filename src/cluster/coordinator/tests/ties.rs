@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::naive::{partition_key, static_value};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::codec::entry::put_entry;
 use trefoil_model::{Durability, Fragment, Page, PageEnd, PartitionHeader};
@@ -10,6 +9,7 @@ use trefoil_model::{Durability, Fragment, Page, PageEnd, PartitionHeader};
 use super::cluster::whole_table;
 use crate::coordinator::conflicts::ConflictGuard;
 use crate::coordinator::{Consistency, ReadAction, ReadOp, Requirement};
+use crate::naive::{partition_key, static_value};
 
 fn fragment(text: &'static str) -> Fragment<EncodedRow> {
     let static_row = Some(EncodedRow::encode(&static_value(text, 5)));

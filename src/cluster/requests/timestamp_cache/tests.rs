@@ -2,12 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use crate::naive::{delete_rows, rows, value};
 use proptest::prelude::{any, prop_assert, proptest};
 use trefoil_model::codec::mutation::encode_mutation;
 use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId};
 
 use super::*;
+use crate::naive::{delete_rows, rows, value};
 
 const NOW: i64 = 1_800_000_000_000_000;
 const NAME: MutationId = MutationId { origin: NodeId(1), incarnation: 1, sequence: 1 };

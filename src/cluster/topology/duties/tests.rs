@@ -207,7 +207,8 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
 fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
     let [learn, _, finished] = moved(&founded(), 2);
     let (mut old, mut new) = (Node::new(1), Node::new(2));
-    let (mut id_allocator, mut set) = (MutationIdAllocator::new(old.id, Stamp(1)).unwrap(), ReceivedSet::default());
+    let mut id_allocator = MutationIdAllocator::new(old.id, Stamp(1)).unwrap();
+    let mut set = ReceivedSet::default();
     set.add(id_allocator.name(SLICE.0, SLICE.1));
     old.follow(&learn);
     new.follow(&learn);

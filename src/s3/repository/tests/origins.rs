@@ -124,7 +124,9 @@ impl History {
 
         let (repository, backup) = (Repository::new(bucket.clone(), cluster), Uuid::from_u128(0xb7));
         let put = |key: &str, bytes: Bytes| bucket.put(&format!("{cluster}/{key}"), bytes);
-        let (state, parts, chunks) = (done.encode().into(), Vec::new(), Vec::new());
+        let state = done.encode().into();
+        let parts = Vec::new();
+        let chunks = Vec::new();
         let mut manifest = Manifest { cluster, backup, cut: at, state, parts, chunks, ..world.manifest.clone() };
         for node in done.ring().data_nodes().map(|node| node.id) {
             let (state, flushed, logged) =

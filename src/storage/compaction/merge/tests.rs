@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{Naive, TABLE, any_mutation_without_counters, rows, value};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -13,6 +12,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::compaction::{Pace, Proceed, Unpaced};
+use crate::naive::{Naive, TABLE, any_mutation_without_counters, rows, value};
 use crate::sstable::{BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;

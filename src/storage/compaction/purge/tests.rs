@@ -1,14 +1,14 @@
 //! What goes and what stays, row by row, and the law: a read after a purge within its bounds answers as one before it.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use crate::naive::{
-    Naive, any_mutation_without_counters, delete_rows, deletion, partition_key, rows, static_value, value,
-};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::{ColumnId, Direction, Merge, Mutation, Slice};
 
 use super::*;
+use crate::naive::{
+    Naive, any_mutation_without_counters, delete_rows, deletion, partition_key, rows, static_value, value,
+};
 
 const SECOND: i64 = 1_000_000;
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::naive::{Naive, any_mutation, delete_rows, deletion, partition_key, rows, static_value, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
@@ -15,6 +14,7 @@ use trefoil_model::{
 use super::{drained, insert, table};
 use crate::memtable::Memtable;
 use crate::memtable::window::{Window, WindowedRows};
+use crate::naive::{Naive, any_mutation, delete_rows, deletion, partition_key, rows, static_value, value};
 
 const TEXT_BYTES: usize = 100_000;
 

@@ -138,12 +138,12 @@ impl Wire for Slices {
 
 #[cfg(test)]
 mod tests {
-    use crate::naive::rows_between;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use trefoil_model::codec::wire::Wire;
 
     use super::{BYTES_MAX, Slices, size_of_slice};
+    use crate::naive::rows_between;
 
     fn set_of(from: i32, to: i32) -> Slices {
         let mut slices = Slices::default();

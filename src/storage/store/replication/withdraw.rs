@@ -260,7 +260,6 @@ pub(in crate::store) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<V
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use crate::naive::{CLUSTERING, TABLE, partition_key, rows, value};
     use trefoil_model::codec::{CheckedRecord, RecordKind};
     use trefoil_model::{
         ColumnId, CompactionOptions, Durability, Identity, MutationId, NodeId, Stamp, Type, VnodeBits,
@@ -268,6 +267,7 @@ mod tests {
 
     use super::*;
     use crate::compaction::Unpaced;
+    use crate::naive::{CLUSTERING, TABLE, partition_key, rows, value};
     use crate::store::{StoreOptions, TableSpec};
     use crate::vfs::memory::MemoryVfs;
 

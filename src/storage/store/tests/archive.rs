@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use trefoil_model::codec::{Record, RecordKind};
@@ -13,6 +12,7 @@ use uuid::Uuid;
 
 use super::{Node, OTHER, identity, options, spec};
 use crate::commitlog::{LogRange, Logged, Position, Since};
+use crate::naive::{TABLE, rows, value};
 use crate::snapshot::Cause;
 use crate::store::{SnapshotScope, Store, StoreOptions};
 use crate::vfs::Vfs;

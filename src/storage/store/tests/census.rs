@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, partition_key, rows, value};
 use trefoil_model::{Mutation, PartitionKey};
 
 use super::{Node, identity};
+use crate::naive::{TABLE, partition_key, rows, value};
 use crate::store::{PartitionSize, TableCensus};
 use crate::vfs::faulty::{FaultyVfs, Operation};
 use crate::vfs::memory::MemoryVfs;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, partition_key, rows, value};
 use trefoil_model::codec::vnode_set::VnodeSet;
 use trefoil_model::{Mutation, PartitionKey, Stamp, Vnode};
 
 use super::{Node, OTHER, identity, spec};
+use crate::naive::{TABLE, partition_key, rows, value};
 use crate::store::changed_rows::ChangedRows;
 use crate::store::{Content, Mark, Store, TableSpec};
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};

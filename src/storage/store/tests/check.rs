@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::{Error, NodeId};
 
 use super::{Node, OTHER, identity};
 use crate::commitlog::{CommitLog, Position};
+use crate::naive::{TABLE, rows, value};
 use crate::store::manifest::Manifest;
 use crate::store::manifest::change::Change;
 use crate::store::{CheckReport, Stopped};

@@ -12,12 +12,12 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::naive::{Naive, any_mutation_without_counters, delete_rows, deletion, rows, static_value, value};
 use proptest::prelude::*;
 use trefoil_model::{Cell, CellKind, Class, Deletion, Error, PartitionKey, Scaling, Timestamp, Vnode};
 
 use super::*;
 use crate::compaction::{Pace, Proceed};
+use crate::naive::{Naive, any_mutation_without_counters, delete_rows, deletion, rows, static_value, value};
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 
 /// The lateness of the tables here, in seconds and microseconds.

@@ -1,6 +1,5 @@
 //! Digests of partitions: equal data has equal ones, however it lies in files; anything else shows.
 
-use crate::naive::{TABLE, any_mutation, delete_rows, partition_key, rows, value};
 use proptest::prelude::*;
 use trefoil_model::{
     CellKind, Fragment, LivenessKind, Mutation, PartitionKey, ReadCommand, Row, Target, Timestamp, TokenRange,
@@ -8,6 +7,7 @@ use trefoil_model::{
 
 use super::{Node, scan};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, any_mutation, delete_rows, partition_key, rows, value};
 use crate::store::digest::{DigestRange, PartitionDigest};
 
 const PARTITIONS: u8 = 4;

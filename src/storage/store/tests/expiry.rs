@@ -1,6 +1,5 @@
 //! Data that expires, through the whole range of time.
 
-use crate::naive::{rows, rows_between};
 use trefoil_model::{
     Cell, CellKind, ColumnId, Direction, EXPIRY_MAX_S, Fragment, Liveness, LivenessKind, ReadCommand, Row, TTL_MAX_S,
     Timestamp,
@@ -8,6 +7,7 @@ use trefoil_model::{
 
 use super::faults::in_every_form;
 use super::read_partition;
+use crate::naive::{rows, rows_between};
 
 /// B019: now and time to live together ran over 31 bits of seconds (2038): rows were dead at once, and compaction removed
 /// them for good. Expiries are 64 bits wide in memory and in files, up to the year 2106, beyond which writes are refused.

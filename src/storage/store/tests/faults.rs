@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, delete_rows, deletion, partition_key, row_key, rows, rows_between, value};
 use trefoil_cluster::coordinator::{Consistency, ReadAction, ReadAnswer, ReadOp, Requirement};
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{
@@ -13,6 +12,7 @@ use trefoil_model::{
 
 use super::{Node, OTHER, options, read_partition, scan, shape};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, delete_rows, deletion, partition_key, row_key, rows, rows_between, value};
 use crate::store::Access;
 use crate::vfs::Vfs;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use proptest::prelude::*;
 use trefoil_model::codec::frame::put_frame;
@@ -12,6 +11,7 @@ use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, options, scan, spec};
 use crate::commitlog::Position;
+use crate::naive::{TABLE, rows, value};
 use crate::received::ReceivedSet;
 use crate::received::reported_state::{IncarnationWatermarks, Reconciled};
 use crate::sstable::SstableMeta;

@@ -1,10 +1,10 @@
 //! Columns and tables that are gone: nothing of them is answered, whatever still lies on the disk.
 
-use crate::naive::{TABLE, deletion, rows, static_value, value};
 use trefoil_model::{Cell, CellKind, ColumnId, Complex, Fragment, LiveColumns, Mutation, Row, TableId, Timestamp};
 use uuid::Uuid;
 
 use super::{Node, OTHER, spec};
+use crate::naive::{TABLE, deletion, rows, static_value, value};
 
 /// A column that is dropped, beside those of [`crate::naive`].
 const DROPPED: ColumnId = ColumnId(7);

@@ -1,6 +1,5 @@
 //! Records that were logged together are inserted together, whatever tables they are for.
 
-use crate::naive::{TABLE, rows, value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -9,6 +8,7 @@ use uuid::Uuid;
 
 use super::{Node, OTHER};
 use crate::memtable::PREFETCHED;
+use crate::naive::{TABLE, rows, value};
 
 const UNKNOWN: TableId = TableId(Uuid::from_u128(99));
 

@@ -3,7 +3,6 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, delete_rows, partition_key, row_key, rows, static_value, value};
 use trefoil_model::{
     CompactionOptions, Direction, Fragment, Mutation, PageEnd, PartitionKey, ReadCommand, ReadCost, Scaling, Slice,
     TableId, Target, Vnode,
@@ -12,6 +11,7 @@ use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, decode, identity, read_partition, scan, spec};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, delete_rows, partition_key, row_key, rows, static_value, value};
 use crate::store::{Access, Backpressure, SnapshotScope, steps};
 use crate::vfs::memory::MemoryVfs;
 

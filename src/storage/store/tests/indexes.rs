@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::TABLE;
 use bytes::Bytes;
 use trefoil_model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Error, Index, IndexKind, IndexTarget,
@@ -14,6 +13,7 @@ use trefoil_model::{
 use super::{KEYSPACE, Node, identity, spec};
 use crate::compaction::Unpaced;
 use crate::index::{Analyzer, Candidate, Limit, NominateCommand, Predicate, Test};
+use crate::naive::TABLE;
 use crate::store::{Access, IndexJob, TableSpec};
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;

@@ -3,12 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::invariant::BROKEN_INVARIANT;
 use trefoil_model::{NodeId, PurgeBy, Stamp, TableId, Timestamp, Vnode};
 
 use super::{KEYSPACE, Node, OTHER};
 use crate::compaction::{Action, Unpaced};
+use crate::naive::{TABLE, rows, value};
 use crate::received::ReceivedSet;
 use crate::received::reported_state::IncarnationWatermarks;
 use crate::store::compaction::horizon::Horizon;

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::naive::{Naive, TABLE, any_direction, any_mutation, any_slices, partition_key, row_key, rows, value};
 use proptest::prelude::*;
 use trefoil_model::{
     Cell, CellKind, ColumnId, Counter, Direction, Fragment, Liveness, LivenessKind, Mutation, NodeId, ReadCommand, Row,
@@ -12,6 +11,7 @@ use trefoil_model::{
 
 use super::{Node, decode, joined, scan};
 use crate::compaction::Unpaced;
+use crate::naive::{Naive, TABLE, any_direction, any_mutation, any_slices, partition_key, row_key, rows, value};
 use crate::store::Access;
 
 const PARTITIONS: u8 = 4;

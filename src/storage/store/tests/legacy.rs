@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::naive::TABLE;
 use trefoil_model::Stream;
 use uuid::Uuid;
 
 use super::Node;
+use crate::naive::TABLE;
 use crate::sstable::{BLOCK_BYTES, BuilderOptions, write_format_3};
 
 impl Node {

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{Naive, TABLE, any_mutation, rows, value};
 use proptest::prelude::*;
 use trefoil_model::codec::EncodedRow;
 use trefoil_model::{Class, Direction, Error, Merge, Mutation, Result, Row, ScanRange, Slice, Stamp, TableId, Vnode};
@@ -11,6 +10,7 @@ use trefoil_model::{Class, Direction, Error, Merge, Mutation, Result, Row, ScanR
 use super::{KEYSPACE, Node, OTHER, identity, scan, spec};
 use crate::compaction::Unpaced;
 use crate::memtable::Memtable;
+use crate::naive::{Naive, TABLE, any_mutation, rows, value};
 use crate::sstable::{FragmentStream, SstableMeta};
 use crate::store::write::load::Expected;
 use crate::store::{Content, Store, TableSpec};

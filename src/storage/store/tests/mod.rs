@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::naive::{CLUSTERING, TABLE};
 use bytes::Bytes;
 use trefoil_model::codec::entry::{Trust, read_entry};
 use trefoil_model::codec::varint::Reader;
@@ -18,6 +17,7 @@ use uuid::Uuid;
 use super::{Access, Adoption, Store, StoreOptions, TableSpec};
 use crate::commitlog::Position;
 use crate::compaction::Unpaced;
+use crate::naive::{CLUSTERING, TABLE};
 use crate::received::ReceivedSet;
 use crate::received::reported_state::ReportedState;
 use crate::vfs::Vfs;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, partition_key, rows, value};
 use trefoil_model::{Direction, Error, Result, Stamp, Vnode};
 use uuid::Uuid;
 
 use super::{KEYSPACE, Node, identity, read_partition};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, partition_key, rows, value};
 use crate::received::Slice;
 use crate::received::reported_state::ReportedState;
 use crate::store::{Access, Cleared, SnapshotScope};

@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
 use trefoil_model::{Class, Direction, Error, Vnode};
 
 use super::{KEYSPACE, Node, identity, options, read_partition, scan};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, delete_rows, partition_key, rows, value};
 use crate::store::{Access, Cleared, Store, StoreOptions};
 use crate::vfs::faulty::{FaultyVfs, Operation};
 use crate::vfs::memory::MemoryVfs;

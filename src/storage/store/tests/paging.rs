@@ -1,6 +1,5 @@
 //! Where pages end, what they count, and how they go on.
 
-use crate::naive::{delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
 use trefoil_model::{
     Cell, CellKind, ColumnId, Direction, Error, Fragment, Mutation, PageEnd, PagePosition, RangeDeletion, ReadCommand,
     Row, RowPosition, Slice, Timestamp,
@@ -8,6 +7,7 @@ use trefoil_model::{
 
 use super::faults::in_every_form;
 use super::{Node, joined, read_partition, scan, shape};
+use crate::naive::{delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
 use crate::store::Access;
 
 fn with_static(number: u8, of_rows: impl IntoIterator<Item = (i32, Row)>) -> Mutation {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::Result;
 use uuid::Uuid;
 
 use super::Node;
+use crate::naive::{TABLE, rows, value};
 use crate::store::files::{Age, Edit, NewFiles};
 use crate::store::tables::table::Table;
 use crate::store::tables::view::LiveFile;

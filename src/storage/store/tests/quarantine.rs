@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, partition_key, rows, value};
 use trefoil_model::{Class, Deletion, Direction, Error, Mutation, ReadCommand, Timestamp, Vnode};
 
 use super::{Node, OTHER, check, identity, read_partition, scan};
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, partition_key, rows, value};
 use crate::store::{Access, SnapshotScope, Store};
 use crate::vfs::Vfs;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use bytes::Bytes;
 use trefoil_model::codec::{CheckedRecord, Record, RecordKind};
 use trefoil_model::{KeyspaceId, Mutation, MutationId, NodeId, Stamp, Timestamp, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, identity, options, spec};
 use crate::commitlog::Since;
+use crate::naive::{TABLE, rows, value};
 use crate::received::reported_state::{IncarnationWatermarks, Reconciled};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::store::{Store, StoreOptions};

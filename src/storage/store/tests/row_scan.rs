@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::naive::{any_direction, partition_key};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use trefoil_model::{Cell, CellKind, ClusteringKey, Liveness, LivenessKind, Order, Timestamp};
 
 use super::*;
+use crate::naive::{any_direction, partition_key};
 use crate::store::read::lazy_files::ScanFiles;
 
 /// Keys that differ in their first bytes, or not before the ninth, or in length alone.

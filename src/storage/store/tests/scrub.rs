@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::Error;
 use uuid::Uuid;
 
 use super::Node;
 use crate::compaction::{Pace, Proceed, Unpaced};
+use crate::naive::{TABLE, rows, value};
 use crate::store::{Access, Store};
 use crate::vfs::Vfs;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};

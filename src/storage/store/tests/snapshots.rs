@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use trefoil_model::{Class, Corrupt, Direction, Error, Fragment, KeyspaceId, Merge, Mutation, Stream, TableId, Vnode};
 
 use super::{KEYSPACE, Node, OTHER, check, identity, options, shape, spec};
+use crate::naive::{TABLE, rows, value};
 use crate::snapshot::{self, Cause, Snapshot, TableLabel};
 use crate::sstable::{BlockCache, FragmentStream, Sstable, file_name};
 use crate::store::{BeforeDrop, Content, SnapshotOptions, SnapshotScope, Store, StoreOptions, TableSpec};

@@ -3,10 +3,10 @@
 use std::num::NonZeroU32;
 use std::ops::Range;
 
-use crate::naive::{rows, value};
 use trefoil_model::{PartitionKey, Scaling, Token};
 
 use super::*;
+use crate::naive::{rows, value};
 
 /// The figure after one flush per range of row numbers, in format 3; `paged.rs` tests the estimate of later formats.
 /// `mutation` makes a row from its number and a timestamp.

@@ -4,12 +4,12 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use crate::naive::{rows, value};
 use trefoil_model::codec::{CheckedRecord, RecordKind};
 use trefoil_model::{MutationId, NodeId, Stamp};
 
 use super::{KEYSPACE, Node, identity};
 use crate::commitlog::Position;
+use crate::naive::{rows, value};
 use crate::received::ReceivedSet;
 use crate::store::Store;
 

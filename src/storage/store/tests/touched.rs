@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::naive::{TABLE, delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
 use bytes::Bytes;
 use trefoil_model::{
     Direction, Fragment, Mutation, Page, PageEnd, PagePosition, ReadCommand, ReadCost, Row, RowPosition, Slice,
 };
 
 use super::{Node, OTHER, decode, identity, options, read_partition, scan, spec};
+use crate::naive::{TABLE, delete_rows, deletion, partition_key, row_key, rows, rows_between, static_value, value};
 use crate::store::{Access, Store, StoreOptions};
 use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::naive::{TABLE, partition_key, rows, value};
 use trefoil_model::{Class, Direction, Error, MutationId, NodeId, Stamp, Vnode};
 use uuid::Uuid;
 
 use super::{KEYSPACE, Node, OTHER, identity, read_partition};
 use crate::compaction::{Pace, Proceed, Unpaced};
+use crate::naive::{TABLE, partition_key, rows, value};
 use crate::received::reported_state::{IncarnationWatermarks, ReportedState};
 use crate::received::{ReceivedSet, Slice};
 use crate::snapshot::Cause;

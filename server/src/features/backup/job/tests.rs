@@ -464,7 +464,8 @@ async fn many_states_are_told_by_many_pieces_and_none_is_closed_before_its_state
         alone.archive.learned(&state, Stamp(10 * at)).unwrap();
     }
     while alone.archive.ship(&alone.store, alone.archive.end().unwrap()).await.unwrap() {}
-    let (mut reported, mut number) = (Vec::new(), 1);
+    let mut reported = Vec::new();
+    let mut number = 1;
     while let Some(head) = alone.archive.chunk_head(NODE, number).await.unwrap() {
         let bytes: usize = head.states.iter().map(|state| state.state.len()).sum();
         assert!(head.states.len() <= 2 || bytes <= 4 << 20, "{bytes} bytes of states");

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use crate::naive::{rows, value};
 use trefoil_model::{InertValue, TableOptions};
 
 use crate::compaction::Unpaced;
+use crate::naive::{rows, value};
 use crate::store::tests::space::noise;
 use crate::store::tests::{Node, scan};
 use crate::store::{SpaceOptions, TableSpec};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::naive::{TABLE, rows, value};
 use parking_lot::Mutex;
 use trefoil_model::{Identity, Mutation, PartitionKey, Stamp, Vnode, VnodeBits};
 
 use super::{delete_row, tables, tombstones, visible};
 use crate::compaction::{INPUTS_MAX, Pace, Proceed, Unpaced};
+use crate::naive::{TABLE, rows, value};
 use crate::store::Store;
 use crate::store::tests::space::noise;
 use crate::store::tests::{KEYSPACE, Node, identity, scan};

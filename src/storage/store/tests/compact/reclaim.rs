@@ -3,10 +3,10 @@
 
 use std::num::NonZeroU32;
 
-use crate::naive::row_key;
 use trefoil_model::{InternalTable, PurgeBy};
 
 use super::*;
+use crate::naive::row_key;
 
 const SECOND: i64 = 1_000_000;
 

@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use crate::naive::{TABLE, deletion, rows, value};
 use trefoil_model::{ColumnId, CompactionOptions, Row, Scaling};
 
 use super::compression::{set_class, set_space};
 use super::node_with;
 use crate::compaction::Unpaced;
+use crate::naive::{TABLE, deletion, rows, value};
 use crate::store::tests::space::noise;
 use crate::store::tests::{Node, scan};
 use crate::store::{SnapshotScope, SpaceOptions};

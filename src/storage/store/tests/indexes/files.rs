@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::naive::TABLE;
 use trefoil_model::{Direction, Error, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
 
 use super::{
     Indexed, NUMBER, TEXT, between, candidate, equals, index, int, partition, query, row, row_key, schema, sorted,
 };
 use crate::compaction::{Pace, Proceed, Unpaced};
+use crate::naive::TABLE;
 use crate::sstable::{FragmentStream, SstableMeta};
 use crate::store::tests::{KEYSPACE, OTHER};
 use crate::store::{CheckReport, Content, Expected, Loader, Stopped, TableSpec};

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::naive::{Naive, TABLE};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -20,6 +19,7 @@ use super::{
     STATIC, TEXT, decimal, double, index, index_with, int, partition, query, row_key, text,
 };
 use crate::index::{Analyzer, Candidate, Like, Limit, NominateCommand, Test};
+use crate::naive::{Naive, TABLE};
 
 const SEEDS: u64 = 10;
 const STEPS: usize = 160;

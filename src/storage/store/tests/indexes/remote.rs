@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::naive::TABLE;
 use parking_lot::Mutex;
 use trefoil_model::codec::sha256::Sha256;
 use trefoil_model::{Error, Result, TableId, TokenRange, Vnode};
 
 use super::{Indexed, NUMBER, between, candidate, equals, index, int, query, sorted, views};
 use crate::index::NominateCommand;
+use crate::naive::TABLE;
 use crate::sstable::{BlockCache, Sstable};
 use crate::store::tables::view::LiveFile;
 use crate::store::{Access, Base, BaseFiles, Content, Extent, PinnedIndexes, index_binding, tokens_between};

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::naive::TABLE;
 use bytes::Bytes;
 use trefoil_model::{
     Cell, CellKind, Complex, Error, IndexTarget, Mutation, PageEnd, PagePosition, PartitionKey, Row, RowPosition,
@@ -16,6 +15,7 @@ use super::{
 };
 use crate::compaction::{Pace, Proceed};
 use crate::index::{Candidate, Limit, NominateCommand, Test};
+use crate::naive::TABLE;
 use crate::store::tests::{KEYSPACE, identity};
 use crate::store::{Access, Content, Store};
 use crate::vfs::memory::MemoryVfs;
