@@ -26,6 +26,9 @@ from typing import Self
 # Without a better base, the change consists of the commits of so many hours before the newest.
 RECENT_HOURS = 6
 
+# A build from an empty cache takes so many seconds on the machine of docs/contributing.md.
+USUAL_BUILD_S = 26 * 60
+
 # Lines of nextest's output, and of the summary of .ci/run.
 PASSED_TEST = re.compile(r"^ +(?:PASS|LEAK) \[.* (\S+ \S+)$", re.MULTILINE)
 PASSED_SCRIPT = re.compile(r"^passed .* tests/python/(\w+)\.py$", re.MULTILINE)
@@ -83,6 +86,10 @@ class Rules:
 
     def cost(self, test: Test) -> float:
         return next(seconds for pattern, seconds in self.cost_s.items() if fnmatchcase(test.name, pattern))
+
+    def allow_for_build(self, build_s: float) -> None:
+        """A machine that builds slowly also tests slowly, and the gate must end within its time limit."""
+        self.changed_budget_s -= 3 * max(0.0, build_s - USUAL_BUILD_S)
 
     def unused_patterns(self, tests: list[Test], files: list[str]) -> list[str]:
         of_tests = [*self.always, *self.cost_s, *(pattern for area in self.areas for pattern in area.tests)]
@@ -239,6 +246,7 @@ def write_selection(scratch: Path, history: History, is_full: bool) -> None:
     if unused := rules.unused_patterns(tests, changed_files(base="")):
         sys.exit(f"these patterns of .ci/selection.toml match nothing; correct or remove them: {' '.join(unused)}")
     rules.always += ["*"] if is_full else promised_tests(Path("docs/guarantees.md").read_text())
+    rules.allow_for_build(float(os.environ.get("BUILD_SECONDS", "0")))
 
     base = find_base(history)
     changed = changed_files(base)

@@ -116,6 +116,14 @@ def test_affected_tests_beyond_the_budget_run_next_time(run):
     assert run(changed=5) == set()
 
 
+def test_after_a_slow_build_affected_tests_wait_for_the_next_run(run, monkeypatch):
+    monkeypatch.setenv("BUILD_SECONDS", str(selection.USUAL_BUILD_S + 1))
+    first = run(changed=5)
+    assert len(first) == 2
+    monkeypatch.setenv("BUILD_SECONDS", str(selection.USUAL_BUILD_S))
+    assert first | run(changed=6) == SCRIPTS
+
+
 def test_full_omits_nothing_and_a_failed_test_runs_until_it_passes(run):
     failing = {"tests/python/c.py"}
     assert run("full", failing=failing) == SCRIPTS
