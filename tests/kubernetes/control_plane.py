@@ -4,9 +4,8 @@ import json
 import secrets
 import subprocess
 
-from support.manual import TARGET, until
-
 import requests
+from support.manual import TARGET, until
 
 PROGRAMS = TARGET / "ci/kubernetes/bin"
 PACKAGES = ["kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"]
