@@ -83,7 +83,7 @@ pub use index::{CLASS_OPTION, CreateIndex, DropIndex, Index, IndexKind, IndexTar
 pub use inert::{InertOptions, InertValue};
 pub use invalid::Invalid;
 pub use key::{Bound, ClusteringKey, Edge, KEY_MAX_BYTES, PartitionKey, Slice};
-pub use merge::{Merge, Reconcile, Reserve, Step, Stream, TakeRow};
+pub use merge::{Merge, PASSED_MAX, Reconcile, Reserve, Step, Stream, TakeRow};
 pub use mutation::{Mutation, MutationBuilder, RangeDeletion};
 pub use name::{Identity, MutationId, NodeId};
 pub use point_lookup::{PointLookup, SingleRow};

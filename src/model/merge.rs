@@ -68,7 +68,7 @@ pub enum Step<R> {
 
 /// The number of covered rows and changes after which a merge reports its position, even if it yielded fragments
 /// between them. It is low in this crate's tests, so that their small partitions reach it too.
-const PASSED_MAX: u64 = if cfg!(test) { 64 } else { 4_096 };
+pub const PASSED_MAX: u64 = if cfg!(test) { 64 } else { 4_096 };
 
 /// The number of rows that a partition with nothing to yield counts as, because it is looked for in every source.
 const PARTITION_WEIGHT: u64 = 4;
@@ -100,6 +100,7 @@ pub struct Merge<R, S> {
     rows: u64,
     /// The weight of the rows, changes and partitions that were skipped since the position was last reported.
     passed: u64,
+    passed_max: u64,
 }
 
 struct Source<R, S> {
@@ -127,7 +128,13 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
             held: None,
             rows: 0,
             passed: 0,
+            passed_max: PASSED_MAX,
         }
+    }
+
+    /// Replaces the limit [`PASSED_MAX`].
+    pub fn reporting_after(self, passed_max: u64) -> Merge<R, S> {
+        Merge { passed_max, ..self }
     }
 
     /// Returns the next fragment, the end, or the position after much skipped data. An error is repeated by every later
@@ -391,7 +398,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
     /// Counts skipped data, and returns whether the position is due to be reported.
     fn count_skipped(&mut self, weight: u64) -> bool {
         self.passed += weight;
-        let is_to_be_said = self.passed >= PASSED_MAX;
+        let is_to_be_said = self.passed >= self.passed_max;
         if is_to_be_said {
             self.passed = 0;
         }

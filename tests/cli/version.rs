@@ -51,7 +51,7 @@ fn the_commit_is_found_and_tracked_in_every_kind_of_checkout() {
         assert_ne!(tracked(), before, "{script}");
     }
 
-    run(root, "git archive --prefix=archive/ HEAD | tar -xf -; mkdir copy; cp -R server copy");
+    run(root, "git archive --prefix=archive/ HEAD | tar -xf -; mkdir copy; cp -R src copy");
     assert_eq!(Head::of(&root.join("archive")).commit, Head::of(root).commit);
     assert_eq!(Head::of(&root.join("copy")).commit, "unknown");
 }

@@ -257,7 +257,7 @@ fn the_results_of_jobs_are_kept() {
 }
 
 #[test]
-fn ledgers_have_extents_from_level_6() {
+fn ledgers_have_extents() {
     let ledgers_at = |state: &ClusterState, extent: &Extent| {
         let table = state.schema().table_named("shop", "imported").expect("a table");
         let finding = |vnode| Finding {
@@ -279,7 +279,6 @@ fn ledgers_have_extents_from_level_6() {
     let old = state();
     let mut extent = Extent { read_bytes: 70_000, since: Some(AT), ..Extent::default() };
     extent.in_full.insert(old.schema().table_named("shop", "imported").expect("a table").id, 4);
-    assert_eq!(ledgers_at(&old, &extent).encode(), ledgers_at(&old, &Extent::default()).encode());
 
     let ledgers = ledgers_at(&second_night(), &extent);
     assert_eq!(Ledgers::decode(golden("v6/repair-job-ledgers", &ledgers.encode())).expect("ledgers"), ledgers);

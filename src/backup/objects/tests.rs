@@ -257,8 +257,8 @@ fn a_newer_version_and_another_kind_are_told() {
     newer[8] = 9;
     let error = Manifest::decode(&manifest().key(), &newer.into()).unwrap_err();
     assert!(error.to_string().contains("format version 9"), "{error}");
-    let error = Manifest::decode(&part().key(), &part().encode()).unwrap_err();
-    assert!(error.to_string().contains("unexpected object kind 1"), "{error}");
+    let error = Part::decode(&manifest().key(), &manifest().encode()).unwrap_err();
+    assert!(error.to_string().contains("unexpected object kind 3"), "{error}");
 }
 
 /// A listing by prefix took node 101 for node 10. Here every part of a key has a fixed width and an end.

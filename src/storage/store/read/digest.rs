@@ -127,7 +127,10 @@ impl TableReader<'_> {
 
         let mut drain = |sources: Vec<FragmentStream>| -> Result<bool> {
             let passed = Cell::new(None);
-            let merged = Pausing { merge: Merge::new(sources, Direction::Forward), passed: &passed };
+            let merged = Pausing {
+                merge: Merge::new(sources, Direction::Forward).reporting_after(super::PASSED_MAX),
+                passed: &passed,
+            };
             let mut fragments = Purge::new(merged, walk.now_s, spec.live.clone(), |_| Ok(None));
             while let Some(step) = fragments.next()?.map(Step::Fragment).or_else(|| passed.take().map(Step::Passed)) {
                 if !visit(step)? {

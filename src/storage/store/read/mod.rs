@@ -44,6 +44,10 @@ mod prefetch;
 mod row_scan;
 pub(super) mod sample;
 
+/// A merge reports its position after this many skipped rows. It is low in this crate's tests, so that their small
+/// partitions reach it too.
+const PASSED_MAX: u64 = if cfg!(test) { 64 } else { trefoil_model::PASSED_MAX };
+
 /// Reads the tables, and refuses reads of vnodes whose data this node may lack.
 pub struct TableReader<'a> {
     memory: &'a Memory,
@@ -300,7 +304,7 @@ fn take(
     page: &mut PageBuilder,
     cost: &mut ReadCost,
 ) -> Result<Option<PagePosition>> {
-    let mut merged = Merge::new(sources, direction);
+    let mut merged = Merge::new(sources, direction).reporting_after(PASSED_MAX);
     let cut = page.take(&mut merged, files);
     *cost += merged.cost();
     cut
