@@ -141,6 +141,7 @@ fn end_as_proven(world: &mut World, job: u64) {
 fn the_incremental_proofs_of_level_5_are_forgotten() {
     let mut world = World::new(1, Level::FIVE);
     let job = start_incremental(&mut world, spec(RepairMode::Audit)).unwrap();
+    world.assume_audited();
     end_as_proven(&mut world, job);
     assert_eq!(changes_verified(&world), [Some(world.job(job).started_at); 3]);
 

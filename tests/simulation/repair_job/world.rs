@@ -290,6 +290,15 @@ impl World {
         }
     }
 
+    /// Records an audit of every vnode, which an earlier release has run.
+    pub fn assume_audited(&mut self) {
+        for table in self.state.schema().tables() {
+            for vnode in (0..VNODES).map(Vnode) {
+                self.audits.insert((table.id, vnode, self.state.ring().placement(vnode)));
+            }
+        }
+    }
+
     /// Acknowledges a write that has reached only its coordinator.
     pub fn write(&mut self) {
         let keyspace = self.state.schema().keyspace_named(self.random.pick(&TABLES).0).unwrap().clone();
