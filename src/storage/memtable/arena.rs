@@ -261,7 +261,7 @@ impl Arena {
     }
 
     /// Like `row`, for a point lookup that reads no other row; see [`decode_single_row`].
-    pub(super) fn decode_single_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
+    pub(super) fn single_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
         let Storage::Full(chunk) = self.storage(place) else { return self.row(place) };
         let (key, row) = fields_in(chunk, place);
         decode_single_row(chunk, key, row).expect("it was a key when it was put")

@@ -191,7 +191,7 @@ impl Partition {
         PointLookup::SingleRow(SingleRow {
             deletion: self.deletion(),
             static_row,
-            row: row.map(|place| arena.decode_single_row(place)),
+            row: row.map(|place| arena.single_row(place)),
         })
     }
 

@@ -294,7 +294,7 @@ impl World {
     pub fn assume_audited(&mut self) {
         for table in self.state.schema().tables() {
             for vnode in (0..VNODES).map(Vnode) {
-                self.audits.insert((table.id, vnode, self.state.ring().placement(vnode)));
+                self.audits.push((table.id, vnode, self.state.ring().placement(vnode)));
             }
         }
     }
