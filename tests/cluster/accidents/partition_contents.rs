@@ -204,7 +204,7 @@ async fn unsafe_rewinds_are_refused(cluster: &Cluster, run: &str, large: &[(Row,
 fn arguments([service, sample]: [&str; 2]) -> String {
     let options = sample.lines().find_map(|line| line.strip_prefix("OPTIONS=")).unwrap().trim_matches('"');
     let command = service.lines().find_map(|line| line.trim().strip_prefix("/usr/bin/trefoil ")).unwrap();
-    command.replace("$OPTIONS", options)
+    command.replace("$OPTIONS", options).trim_end().to_owned()
 }
 
 async fn the_timers_commands_work_and_prune_names_other_clusters(past: &Past) {
