@@ -111,9 +111,10 @@ fn main() -> ExitCode {
 /// The options that were given to `dev` or `recover`, and that its subcommand does not use.
 fn ignored_options(matches: &ArgMatches) -> Vec<String> {
     let Some((name, matches)) = matches.subcommand() else { return Vec::new() };
-    let is_used = |option: &str| match (name, matches.subcommand_name()) {
-        ("dev", Some(_)) => option == "dir",
-        ("recover", Some(subcommand)) => subcommand == "plan",
+    let is_used = |option: &str| match (name, matches.subcommand()) {
+        // `wan` has a global `--json` of its own, which clap also reports for `dev`.
+        ("dev", Some((_, wan))) => option == "dir" || (option == "json" && wan.get_flag("json")),
+        ("recover", Some((subcommand, _))) => subcommand == "plan",
         _ => true,
     };
 
@@ -156,5 +157,6 @@ mod tests {
         let ignored = |words: &str| ignored_options(&Arguments::command().get_matches_from(words.split(' '))).join(" ");
         assert_eq!(ignored("trefoild dev --dir d --spares 3"), "");
         assert_eq!(ignored("trefoild dev --dir d --spares 3 wan status"), "spares");
+        assert_eq!(ignored("trefoild dev wan status --json"), "");
     }
 }
