@@ -219,10 +219,16 @@ impl Shell {
 
     /// Notes the value that a reader would copy from this output into later commands.
     fn learn(&mut self, command: &str, output: &str) {
-        let first_id = || output.split([' ', '\n', '/', '(', ')']).find(|word| Uuid::try_parse(word).is_ok());
+        let ids = || output.split([' ', '\n', '/', '(', ')']).filter(|word| Uuid::try_parse(word).is_ok());
+        let first_id = || ids().next();
+
+        // Each node gives its snapshot another ID.
+        if command.starts_with("trefoil snapshot create") {
+            self.substitutions.extend(ids().zip(1..).map(|(id, node)| (format!("ID{node}"), id.to_owned())));
+        }
+
         let (placeholder, value) = match command.split(' ').collect::<Vec<_>>()[..] {
             ["trefoil", "backup", "create", ..] => ("BACKUP_ID", first_id()),
-            ["trefoil", "snapshot", "create", ..] => ("SNAPSHOT_ID", first_id()),
             ["trefoil", "backup", "list", "--bucket", ..] => ("CLUSTER_ID", first_id()),
             ["trefoil", "backup", "list"] => ("CUT_TIME", output.lines().last().and_then(|row| row.split(' ').next())),
             _ => return,

@@ -32,8 +32,8 @@ directory of every node. The nodes may be running.
 
 Examples:
   trefoil snapshot create flights --table demo.flights
-  trefoil snapshot export --table demo.flights trefoil-dev/node-*/data/store/snapshots/SNAPSHOT_ID --output flights.csv
-  trefoil snapshot export --table demo.flights trefoil-dev/node-1/data/store/snapshots/SNAPSHOT_ID --schema")]
+  trefoil snapshot export --table demo.flights trefoil-dev/node-*/data/store/snapshots/{ID1,ID2,ID3} --output rows.csv
+  trefoil snapshot export --table demo.flights trefoil-dev/node-1/data/store/snapshots/ID1 --schema")]
 pub struct Export {
     /// Snapshot directories, or copies of them, from any number of nodes
     #[arg(value_name = "DIR", required = true)]
