@@ -40,10 +40,11 @@ async fn a_write_crosses_once_and_once_after_a_cut() {
     let mut meter = Meter::new(&regions).await;
 
     let burst = Burst { writes, value_bytes: ORDINARY_BYTES, level: LocalQuorum, is_compressible: false };
+    // This comes first, because a link stops compressing for a while after random data.
+    check(meter.measure("connected", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
     check(meter.measure("connected", burst).await, 0.9..1.1);
     check(meter.measure("connected", Burst { writes: writes / 2, level: EachQuorum, ..burst }).await, 0.9..1.3);
     check(meter.measure("connected", Burst { value_bytes: SMALL_BYTES, ..burst }).await, 0.1..2.5);
-    check(meter.measure("connected", Burst { writes: writes / 3, is_compressible: true, ..burst }).await, 0.0..0.4);
 
     let (counted, carried) = (sum(&regions.cluster, US, SENT_TO_EU).await, regions.wan.bytes("us", "eu") as f64);
     assert!((0.7..1.05).contains(&(counted / carried)), "the metric has {counted} of {carried} bytes");
