@@ -226,6 +226,13 @@ async fn timestamps_in_other_units_are_refused(door: &Door) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
     const ELEMENTS: i32 = 250_000;
+    // One lane serves these requests in turn, and each takes seconds in a debug build.
+    fn patient<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.set_timeout(Duration::from_secs(120));
+        request
+    }
+
     let settings = Settings { storage: "memory_mib = 512\n".to_owned(), ..Settings::default() };
     let mut cluster = Cluster::prepare_in(&["a"], settings);
     cluster.begin().await;
@@ -241,46 +248,44 @@ async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
     let text = "INSERT INTO app.lists (k, v) VALUES (1, ?)".to_owned();
     let insert = ExecuteRequest { text, values: vec![list], ..ExecuteRequest::default() };
     let mut cql = CqlClient::new(door.channel());
-    cql.execute(timed(insert)).await.unwrap();
+    cql.execute(patient(insert)).await.unwrap();
 
     for (selection, code) in [("v", Code::OutOfRange), ("JSON v", Code::InvalidArgument)] {
         let select = request(&format!("SELECT {selection} FROM lists"), json!([]));
-        let error = attempt(&door, select, false).await.unwrap_err();
+        let error = QueriesClient::new(door.channel()).query(patient(select)).await.unwrap_err();
         assert_eq!(error.code(), code, "{error}");
     }
     let text = "SELECT v FROM app.lists".to_owned();
     let select = ExecuteRequest { text, row_form: RowForm::Json.into(), ..ExecuteRequest::default() };
-    let error = cql.execute(timed(select)).await.unwrap_err();
+    let error = cql.execute(patient(select)).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument, "{error}");
 
     // Typed values have all fields. The advice of their errors works.
     let select = ExecuteRequest { text: "SELECT v FROM app.lists".to_owned(), ..ExecuteRequest::default() };
-    let error = cql.execute(timed(select.clone())).await.unwrap_err();
+    let error = cql.execute(patient(select.clone())).await.unwrap_err();
     assert!(error.code() == Code::OutOfRange && error.message().contains("ROW_FORM_RAW"), "{error}");
     let select = ExecuteRequest { row_form: RowForm::Raw.into(), ..select };
-    cql.clone().max_decoding_message_size(32 << 20).execute(timed(select)).await.unwrap();
+    cql.clone().max_decoding_message_size(32 << 20).execute(patient(select)).await.unwrap();
 
     let mut data = DataClient::new(door.channel());
     let table = v1::TableRef { keyspace: "app".to_owned(), name: "lists".to_owned(), ..Default::default() };
     let target = v1::read_request::Target::Scan(Default::default());
     let scan = v1::ReadRequest { table: Some(table), target: Some(target), ..Default::default() };
-    let error = data.read(timed(scan.clone())).await.unwrap_err();
+    let error = data.read(patient(scan.clone())).await.unwrap_err();
     assert!(error.code() == Code::OutOfRange && error.message().contains("VALUE_FORM_RAW"), "{error}");
     let projection = v1::Projection { value_form: v1::ValueForm::Raw.into(), ..Default::default() };
-    data.read(timed(v1::ReadRequest { projection: Some(projection), ..scan })).await.unwrap();
+    data.read(patient(v1::ReadRequest { projection: Some(projection), ..scan })).await.unwrap();
 
     // Values just within the limit are served, or refused as an overload while others wait to be sent.
     query(&door, "CREATE TABLE shorter (k int PRIMARY KEY, v frozen<list<frozen<wide>>>)", json!([])).await;
     let list = raw([20_000].into_iter().chain([8, 4, 1].repeat(20_000)).flat_map(i32::to_be_bytes).collect());
     let text = "INSERT INTO app.shorter (k, v) VALUES (1, ?)".to_owned();
-    cql.execute(timed(ExecuteRequest { text, values: vec![list], ..ExecuteRequest::default() })).await.unwrap();
+    cql.execute(patient(ExecuteRequest { text, values: vec![list], ..ExecuteRequest::default() })).await.unwrap();
 
     let select = ExecuteRequest { text: "SELECT v FROM app.shorter WHERE k = 1".to_owned(), ..Default::default() };
     let read = async || {
-        // One lane serves them in turn, and each takes seconds in a debug build.
-        let mut patient = Request::new(select.clone());
-        patient.set_timeout(Duration::from_secs(120));
-        let answer = CqlClient::new(door.channel()).max_decoding_message_size(32 << 20).execute(patient).await;
+        let mut cql = CqlClient::new(door.channel()).max_decoding_message_size(32 << 20);
+        let answer = cql.execute(patient(select.clone())).await;
         answer.map_or_else(|error| error.code(), |_| Code::Ok)
     };
     let codes = futures_util::future::join_all((0..6).map(|_| read())).await;
@@ -290,7 +295,7 @@ async fn a_small_value_with_a_huge_json_text_stays_within_the_memory_budget() {
     // Literals grow by their omitted fields too.
     let literals = vec!["{a_long_field_name_99: 1}"; 20_000].join(",");
     let insert = request(&format!("INSERT INTO lists (k, v) VALUES (2, [{literals}])"), json!([]));
-    let error = attempt(&door, insert, false).await.unwrap_err();
+    let error = QueriesClient::new(door.channel()).query(patient(insert)).await.unwrap_err();
     assert!(error.message().contains("literals omit more than"), "{error}");
 
     let peak_mib = cluster.node(1).memory_peak_kib() >> 10;
