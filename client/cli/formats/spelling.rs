@@ -13,6 +13,7 @@ use serde_json::Value as Json;
 use trefoil_model::{Type, Value};
 
 use super::csv::{Dialect, cqlsh, dsbulk, literal};
+use crate::terminal::fault::Fault;
 use crate::values::{json, text};
 use calendar::{Calendar, DateOrder};
 use epoch::{EPOCH_ADVICE, EpochUnit};
@@ -75,6 +76,17 @@ impl Spelling {
         self.calendar.notice()
     }
 
+    /// Calls `read`, which uses this reader. Its fault needs a restart if a value has contradicted the decimal mark or
+    /// the date order with which the earlier values were read.
+    pub fn watching<T>(&self, read: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+        self.numbers.is_contradicted.set(false);
+        self.calendar.is_contradicted.set(false);
+        read().map_err(|fault| {
+            let needs_restart = self.numbers.is_contradicted.get() || self.calendar.is_contradicted.get();
+            Fault { needs_restart, ..fault }
+        })
+    }
+
     /// The zone of a timestamp that names none.
     #[cfg(feature = "parquet")]
     pub fn zone(&self) -> jiff::tz::TimeZone {
@@ -110,12 +122,11 @@ impl Spelling {
         }
     }
 
-    /// Applies `--round` to a number that was refused because it would become zero. Text formats refuse to round no
-    /// other numbers.
-    fn or_zero(&self, number: Result<Value, String>, text: &str, ty: &Type) -> Result<Value, String> {
-        number.or_else(|reason| {
-            if reason.ends_with(text::ROUNDED_TO_ZERO) { self.rounded(text, ty, reason) } else { Err(reason) }
-        })
+    /// Parses a number in the standard form, and applies `--round` if it would become zero. Text formats refuse to
+    /// round no other numbers.
+    fn standard_number(&self, text: &str, ty: &Type) -> Result<Value, String> {
+        json::parse_text(text, ty)
+            .or_else(|reason| if text::rounds_to_zero(text, ty) { self.rounded(text, ty, reason) } else { Err(reason) })
     }
 
     /// The value of a CSV field. A type that has no value for a blank field, or for the quoted null text, reads it as
@@ -139,7 +150,8 @@ impl Spelling {
 
     /// Parses a whole field or JSON string, in which a number may have the file's decimal mark.
     fn whole_value(&self, text: &str, ty: &Type) -> Result<Value, String> {
-        self.numbers.parse(text, ty).map_or_else(|| self.value(text, ty), |number| self.or_zero(number, text, ty))
+        let number = self.numbers.parse(text, ty, |standard| self.standard_number(standard, ty));
+        number.unwrap_or_else(|| self.value(text, ty))
     }
 
     /// Parses a value, or a part of one. Numbers are accepted only in their standard form.
@@ -152,7 +164,7 @@ impl Spelling {
             (Type::Timestamp | Type::Date, Dialect::Standard | Dialect::Excel) if epoch::is_number(text.trim()) => self
                 .since_1970(text.trim(), ty)
                 .map_err(|reason| reason + "; in a spreadsheet, format the cell as a date"),
-            (Type::Float | Type::Double, _) => self.or_zero(json::parse_text(text.trim(), ty), text.trim(), ty),
+            (Type::Float | Type::Double, _) => self.standard_number(text.trim(), ty),
             _ if ty.is_scalar() => {
                 json::parse_text(text, ty).or_else(|reason| self.other_form(text.trim(), ty, reason))
             }

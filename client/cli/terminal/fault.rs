@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::wording::{count, escaped};
 
-/// Marks the reason of a fault that also puts the earlier lines in doubt.
+/// The advice for a fault that also puts the earlier lines in doubt.
 pub const START_AGAIN: &str = "and start again at line 1: earlier values may have been misread";
 
 /// The maximum length of a name in a message, in characters. Column names are shorter, but a file may contain any name.
@@ -17,17 +17,19 @@ pub struct Fault {
     pub column: Option<String>,
     /// The reason, and what was expected.
     pub reason: String,
+    /// Whether it puts earlier lines in doubt, so that an import can neither skip its line nor resume after it.
+    pub needs_restart: bool,
 }
 
 impl Fault {
     /// A fault of the whole input.
     pub fn new(reason: impl Into<String>) -> Fault {
-        Fault { column: None, reason: reason.into() }
+        Fault { column: None, reason: reason.into(), needs_restart: false }
     }
 
     /// A fault of one column.
     pub fn of(column: &str, reason: impl Into<String>) -> Fault {
-        Fault { column: Some(column.chars().take(NAME_SHOWN_MAX).collect()), reason: reason.into() }
+        Fault { column: Some(column.chars().take(NAME_SHOWN_MAX).collect()), ..Fault::new(reason) }
     }
 }
 
@@ -42,12 +44,6 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// Whether the import can neither skip the line with this fault nor be resumed after it.
-pub fn needs_restart(reason: &str) -> bool {
-    // The name of a Parquet file may follow.
-    reason.contains(START_AGAIN)
-}
-
 /// Why an import stopped, and where to resume.
 #[derive(Debug)]
 pub struct Stopped {
@@ -59,6 +55,8 @@ pub struct Stopped {
     pub done_through: u64,
     /// The number of rows written.
     pub rows: u64,
+    /// Whether the import must start again at line 1.
+    pub needs_restart: bool,
 }
 
 impl fmt::Display for Stopped {
@@ -68,7 +66,7 @@ impl fmt::Display for Stopped {
             None => f.write_str(&self.reason)?,
         }
 
-        if needs_restart(&self.reason) {
+        if self.needs_restart {
             return write!(f, "\n{} written", count(self.rows, "row"));
         }
         write!(f, "\n{} written; resume with --skip-lines {}", count(self.rows, "row"), self.done_through)?;
@@ -80,14 +78,3 @@ impl fmt::Display for Stopped {
 }
 
 impl std::error::Error for Stopped {}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restart_is_needed_also_if_the_file_is_named() {
-        assert!(needs_restart(&format!("1,5 is ambiguous, {START_AGAIN} (in rows/part-1.parquet)")));
-        assert!(!needs_restart("1,5 is ambiguous (in rows/part-1.parquet)"));
-    }
-}

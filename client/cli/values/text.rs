@@ -22,9 +22,6 @@ const DIGITS_MAX: usize = 100_000;
 /// The limit of zeros after the point with which a decimal is written. Beyond it, the decimal gets an exponent.
 const LEADING_ZEROS_MAX: usize = 6;
 
-/// Ends the error for a float or double that is too small.
-pub const ROUNDED_TO_ZERO: &str = "would be rounded to zero";
-
 /// Parses `text` as a value of the scalar type `ty`.
 pub fn parse_scalar(text: &str, ty: &Type) -> Result<Value, String> {
     let value = match ty {
@@ -200,16 +197,32 @@ where
         _ => {}
     }
 
-    let unsigned = text.strip_prefix('-').unwrap_or(text);
-    if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
+    if !starts_with_digit(text) {
         return Ok(None);
     }
     match text.parse::<F>() {
-        Ok(value) if value == F::default() && !is_zero(text) => Err(format!("{} {ROUNDED_TO_ZERO}", shown(text))),
+        Ok(value) if value == F::default() && !is_zero(text) => {
+            Err(format!("{} would be rounded to zero", shown(text)))
+        }
         Ok(value) if is_finite(value) => Ok(Some(value)),
         Ok(_) => Err(format!("{} is out of range", shown(text))),
         Err(_) => Ok(None),
     }
+}
+
+/// Whether [`parse_scalar`] refuses `text` only because it is too small for the float or double `ty`.
+pub fn rounds_to_zero(text: &str, ty: &Type) -> bool {
+    let is_read_as_zero = match ty {
+        Type::Float => text.parse::<f32>() == Ok(0.0),
+        Type::Double => text.parse::<f64>() == Ok(0.0),
+        _ => false,
+    };
+    is_read_as_zero && starts_with_digit(text) && !is_zero(text)
+}
+
+/// Whether a digit follows the optional minus.
+fn starts_with_digit(number: &str) -> bool {
+    number.strip_prefix('-').unwrap_or(number).starts_with(|first: char| first.is_ascii_digit())
 }
 
 fn is_zero(number: &str) -> bool {

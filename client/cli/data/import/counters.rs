@@ -17,7 +17,7 @@ use trefoil_model::cold::ColdSort;
 use trefoil_model::{ColumnKind, Table, Type, Value};
 
 use super::load::{Loaded, PAUSE, RETRY_TIME_MAX, Target, blamed, is_retryable};
-use super::source::{Chunk, NumberedRow, Position, Records};
+use super::source::{BadInput, Chunk, NumberedRow, Position, Records};
 use crate::terminal::fault::{Fault, Stopped};
 use crate::terminal::progress::Progress;
 use crate::values::row::RowInput;
@@ -120,7 +120,7 @@ impl CounterLoad<'_> {
         let mut ready = Vec::<NumberedRow>::new().into_iter();
         let mut pending = FuturesUnordered::new();
         let mut has_ended = false;
-        let mut bad = None;
+        let mut bad: Option<BadInput> = None;
         let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
 
         loop {
@@ -140,7 +140,10 @@ impl CounterLoad<'_> {
                 }
                 chunk = chunks.recv(), if ready.len() == 0 && !has_ended && !is_stopping.get() => match chunk {
                     Some(Chunk::Rows(rows)) => ready = rows.into_iter(),
-                    Some(Chunk::Bad(line, reason)) => (has_ended, bad) = (true, Some((line, reason))),
+                    Some(Chunk::Bad(input)) => {
+                        bad = Some(input);
+                        has_ended = true;
+                    }
                     None => has_ended = true,
                 },
                 _ = &mut interrupt, if !is_stopping.get() => is_stopping.set(true),
@@ -151,9 +154,7 @@ impl CounterLoad<'_> {
         let rows = tally.loaded.rows;
         match bad {
             _ if is_stopping.get() => Err(tally.stopped()),
-            Some((line, reason)) => {
-                Err(Stopped { line, reason, done_through: line.map_or(tally.last_effect, |line| line - 1), rows })
-            }
+            Some(bad) => Err(bad.stopped(tally.last_effect, rows)),
             None => Ok(tally.loaded),
         }
     }
@@ -235,6 +236,6 @@ impl Tally {
             }
         }
 
-        Stopped { line, reason, done_through, rows: self.loaded.rows }
+        Stopped { line, reason, done_through, rows: self.loaded.rows, needs_restart: false }
     }
 }

@@ -302,7 +302,7 @@ impl Converter {
             let column = &self.table.columns[place];
             let fault = |reason| Fault::of(&column.name, reason);
             let value = match self.text(record.field(at).map_err(fault)?).map_err(fault)? {
-                Some(text) => self.spelling.field(&text, &column.ty).map_err(fault)?,
+                Some(text) => self.spelling.watching(|| self.spelling.field(&text, &column.ty).map_err(fault))?,
                 None => None,
             };
             given[place] = value.map_or(Ok(Given::Null), |value| checked(value, column))?;

@@ -72,7 +72,7 @@ impl JsonFile {
                 None => Ok(None),
             }
         };
-        json::read_imported_row(text.trim_end(), &self.table, &self.spelling, &mut place)
+        self.spelling.watching(|| json::read_imported_row(text.trim_end(), &self.table, &self.spelling, &mut place))
     }
 }
 

@@ -13,7 +13,7 @@ use tonic::Code;
 use trefoil_driver::{Batch, Client, Error as ClientError, TableView};
 use trefoil_model::{Token, TokenRange, Value};
 
-use super::source::{Chunk, NumberedRow, Position};
+use super::source::{BadInput, Chunk, NumberedRow, Position};
 use crate::data::put::insert;
 use crate::terminal::error::Result;
 use crate::terminal::fault::Stopped;
@@ -186,8 +186,8 @@ impl<'a> Load<'a> {
                 Some(written) = self.pending.next() => self.record(written),
                 chunk = chunks.recv(), if self.ready.is_empty() && !ended => match chunk {
                     Some(Chunk::Rows(rows)) => self.queue(rows),
-                    Some(Chunk::Bad(line, reason)) => {
-                        bad = Some((line, reason));
+                    Some(Chunk::Bad(input)) => {
+                        bad = Some(input);
                         ended = true;
                     }
                     None => ended = true,
@@ -209,15 +209,22 @@ impl<'a> Load<'a> {
         self.lag_us.filter(|lag_us| *lag_us > LAG_US_MAX)
     }
 
-    fn finish(self, bad: Option<(Option<u64>, String)>, interrupted: bool) -> Result<Loaded, Stopped> {
+    fn finish(self, bad: Option<BadInput>, interrupted: bool) -> Result<Loaded, Stopped> {
         let rows = self.loaded.rows;
+        let stopped = |line: Option<u64>, reason: String, done_through: u64| Stopped {
+            line,
+            reason,
+            done_through,
+            rows,
+            needs_restart: false,
+        };
         if let Some(lag_us) = self.excessive_lag_us() {
             let reason = format!(
                 "this machine's clock is {} ms behind the cluster's, so earlier writes may hide the imported rows; \
                  correct the clock that is wrong",
                 lag_us / 1_000
             );
-            return Err(Stopped { line: None, reason, done_through: self.skip_lines, rows });
+            return Err(stopped(None, reason, self.skip_lines));
         }
 
         // Groups that were never started remain only after a refusal or an interrupt.
@@ -227,16 +234,13 @@ impl<'a> Load<'a> {
 
         if let Some(Refusal { undone, line, error }) = self.refusal {
             let line = blamed(line, &error);
-            return Err(Stopped { line, reason: error.to_string(), done_through: done(undone), rows });
+            return Err(stopped(line, error.to_string(), done(undone)));
         }
         if interrupted {
-            return Err(Stopped { line: None, reason: "interrupted".to_owned(), done_through: all_taken, rows });
+            return Err(stopped(None, "interrupted".to_owned(), all_taken));
         }
         match bad {
-            Some((line, reason)) => {
-                let done_through = line.map_or(all_taken, |line| line - 1);
-                Err(Stopped { line, reason, done_through, rows })
-            }
+            Some(bad) => Err(bad.stopped(all_taken, rows)),
             None => Ok(self.loaded),
         }
     }

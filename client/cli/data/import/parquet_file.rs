@@ -163,8 +163,9 @@ impl ParquetFiles {
             match *place {
                 Some(Place::Column(place)) => {
                     let column = &self.table.columns[place];
-                    let value =
-                        to_value(datum, &column.ty, &self.spelling).map_err(|why| Fault::of(&column.name, why))?;
+                    let read =
+                        || to_value(datum, &column.ty, &self.spelling).map_err(|why| Fault::of(&column.name, why));
+                    let value = self.spelling.watching(read)?;
                     given[place] = value.map_or(Ok(Given::Null), |value| checked(value, column))?;
                 }
                 Some(Place::Time(column)) => {

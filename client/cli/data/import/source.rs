@@ -18,7 +18,7 @@ use crate::formats::csv::Dialect;
 use crate::formats::rows::Format;
 use crate::formats::write_times::{MissingTimes, Plan, Times};
 use crate::terminal::error::Result;
-use crate::terminal::fault::{Fault, needs_restart};
+use crate::terminal::fault::{Fault, Stopped};
 use crate::terminal::progress::Progress;
 use crate::values::row::RowInput;
 
@@ -49,8 +49,30 @@ pub struct NumberedRow {
 pub enum Chunk {
     /// Some rows, in the order of their lines.
     Rows(Vec<NumberedRow>),
-    /// Reading has stopped at a bad line (with its number) or at a file error (without one), for the given reason.
-    Bad(Option<u64>, String),
+    /// Reading has stopped.
+    Bad(BadInput),
+}
+
+/// Why reading has stopped before the end of the file.
+#[derive(Debug)]
+pub struct BadInput {
+    /// The bad line; `None` if the whole file is at fault.
+    pub line: Option<u64>,
+    /// The reason.
+    pub fault: Fault,
+}
+
+impl BadInput {
+    fn of_file(reason: String) -> BadInput {
+        BadInput { line: None, fault: Fault::new(reason) }
+    }
+
+    /// The end of an import that has written `rows` rows, and has taken all lines up to `last_taken`.
+    pub fn stopped(self, last_taken: u64, rows: u64) -> Stopped {
+        let BadInput { line, fault } = self;
+        let done_through = line.map_or(last_taken, |line| line - 1);
+        Stopped { line, reason: fault.to_string(), done_through, rows, needs_restart: fault.needs_restart }
+    }
 }
 
 /// Counts bad lines against their limit, and writes them to the reject file.
@@ -187,8 +209,8 @@ impl Source {
                 let taken = rows.is_empty() || sender.blocking_send(Chunk::Rows(rows)).is_ok();
                 match end {
                     End::More if taken => {}
-                    End::Bad(line, reason) if taken => {
-                        let _ = sender.blocking_send(Chunk::Bad(line, reason));
+                    End::Bad(bad) if taken => {
+                        let _ = sender.blocking_send(Chunk::Bad(bad));
                         return rejects.count;
                     }
                     _ => return rejects.count,
@@ -216,13 +238,13 @@ impl Source {
             let (line, row) = match next {
                 Ok(Some(next)) => next,
                 Ok(None) => return End::File,
-                Err(error) => return End::Bad(None, format!("cannot read the file: {error}")),
+                Err(error) => return End::Bad(BadInput::of_file(format!("cannot read the file: {error}"))),
             };
 
             if row.is_ok()
                 && let Some(reason) = self.lacking_times()
             {
-                return End::Bad(None, reason);
+                return End::Bad(BadInput::of_file(reason));
             }
 
             let length = self.records.bytes();
@@ -230,11 +252,13 @@ impl Source {
             self.position.add_unpacked(length as u64);
             match row.and_then(|row| self.numbered(line, clock(), length, row, progress)) {
                 Ok(row) => rows.push(row),
-                Err(fault) if needs_restart(&fault.reason) => return End::Bad(Some(line), fault.to_string()),
+                Err(fault) if fault.needs_restart => return End::Bad(BadInput { line: Some(line), fault }),
                 Err(fault) => match rejects.take(line, self.records.as_ref()) {
                     Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
-                    Ok(false) => return End::Bad(Some(line), fault.to_string()),
-                    Err(error) => return End::Bad(None, format!("cannot write the --reject file: {error}")),
+                    Ok(false) => return End::Bad(BadInput { line: Some(line), fault }),
+                    Err(error) => {
+                        return End::Bad(BadInput::of_file(format!("cannot write the --reject file: {error}")));
+                    }
                 },
             }
         }
@@ -288,8 +312,8 @@ enum End {
     More,
     /// The file has ended.
     File,
-    /// A line is bad (with its number), or a file cannot be read or written (without one).
-    Bad(Option<u64>, String),
+    /// A line is bad, or a file cannot be read or written.
+    Bad(BadInput),
 }
 
 #[cfg(test)]

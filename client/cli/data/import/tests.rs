@@ -36,7 +36,7 @@ fn read(name: &str, content: &[u8], skip: u64, rejects: Rejects) -> (Vec<Numbere
     while let Some(chunk) = chunks.blocking_recv() {
         match chunk {
             Chunk::Rows(more) => rows.extend(more),
-            Chunk::Bad(line, reason) => bad = Some((line, reason)),
+            Chunk::Bad(input) => bad = Some((input.line, input.fault.to_string())),
         }
     }
     (rows, bad, thread.join().unwrap())
@@ -153,13 +153,15 @@ fn a_header_must_name_columns_and_the_whole_partition_key() {
 
 #[test]
 fn a_stop_says_how_to_go_on() {
-    let stopped = Stopped { line: Some(17), reason: "column c: x".to_owned(), done_through: 16, rows: 15 };
+    let stopped =
+        Stopped { line: Some(17), reason: "column c: x".to_owned(), done_through: 16, rows: 15, needs_restart: false };
     assert_eq!(
         stopped.to_string(),
         "line 17: column c: x\n15 rows written; resume with --skip-lines 16 after fixing the line, \
          or skip it with --skip-lines 17"
     );
-    let stopped = Stopped { line: None, reason: "interrupted".to_owned(), done_through: 3, rows: 2 };
+    let stopped =
+        Stopped { line: None, reason: "interrupted".to_owned(), done_through: 3, rows: 2, needs_restart: false };
     assert_eq!(stopped.to_string(), "interrupted\n2 rows written; resume with --skip-lines 3");
 }
 

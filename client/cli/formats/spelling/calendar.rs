@@ -1,6 +1,6 @@
 //! Dates, times and timestamps in their usual spellings. Each function returns `None` for a text of another shape.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use clap::ValueEnum;
 use jiff::civil::{Date, Time};
@@ -31,6 +31,8 @@ pub struct Calendar {
     first_order: OnceCell<DateOrder>,
     round: bool,
     assumed_utc: Notice,
+    /// Set when a date is refused because it contradicts the order of the earlier ones.
+    pub(super) is_contradicted: Cell<bool>,
 }
 
 /// Parses the argument of `--time-zone`.
@@ -48,7 +50,14 @@ pub fn time_of_day(text: &str) -> Option<Value> {
 impl Calendar {
     /// Creates a calendar. Without a `zone`, timestamps that name none are in UTC.
     pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>, round: bool) -> Calendar {
-        Calendar { zone, order, first_order: OnceCell::new(), round, assumed_utc: Notice::default() }
+        Calendar {
+            zone,
+            order,
+            first_order: OnceCell::new(),
+            round,
+            assumed_utc: Notice::default(),
+            is_contradicted: Cell::new(false),
+        }
     }
 
     /// The next notice about an assumption that was made. Each is returned only once.
@@ -125,6 +134,7 @@ impl Calendar {
             let follows_order = self.order.is_some() && small(first).is_some() && small(second).is_some();
             match follows_order && Date::new(year, day, month).is_ok() {
                 true => {
+                    self.is_contradicted.set(true);
                     format!("{written:.40} is not a calendar date in this --date-order; pass the other, {START_AGAIN}")
                 }
                 false => format!("{written:.40} is not a calendar date"),
@@ -148,6 +158,7 @@ impl Calendar {
         };
 
         if *self.first_order.get_or_init(|| order) != order {
+            self.is_contradicted.set(true);
             let text = shown(text);
             return Err(format!("{text} orders day and month unlike an earlier date; {ADVICE}, {START_AGAIN}"));
         }

@@ -31,6 +31,8 @@ pub struct Numbers {
     has_doubtful_point: Cell<bool>,
     /// Whether a number like 1.5 has shown that the point is the decimal mark.
     has_decimal_point: Cell<bool>,
+    /// Set when a number is refused because it contradicts the decimal mark of the earlier ones.
+    pub(super) is_contradicted: Cell<bool>,
 }
 
 impl Numbers {
@@ -39,8 +41,13 @@ impl Numbers {
         Numbers { mark, may_be_local, ..Numbers::default() }
     }
 
-    /// The number in `text`; `None` if `ty` is not numeric.
-    pub fn parse(&self, text: &str, ty: &Type) -> Option<Result<Value, String>> {
+    /// The number in `text`; `None` if `ty` is not numeric. `read` parses it once it is rewritten in the standard form.
+    pub fn parse(
+        &self,
+        text: &str,
+        ty: &Type,
+        read: impl FnOnce(&str) -> Result<Value, String>,
+    ) -> Option<Result<Value, String>> {
         let is_integer = match ty {
             Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter | Type::VarInt => true,
             Type::Float | Type::Double | Type::Decimal => false,
@@ -61,13 +68,14 @@ impl Numbers {
         }
 
         Some(self.standard_form(text.trim(), is_integer).and_then(|standard| match standard {
-            Some(standard) => json::parse_text(&standard, ty),
+            Some(standard) => read(&standard),
             None if self.mark.is_some() && text.contains([',', '.']) => {
                 let reason = format!("{} is not a valid {ty} with this --decimal-mark", text::shown(text));
-                match self.fits_other_mark(text.trim(), is_integer) {
-                    true => Err(format!("{reason}; pass the other, {START_AGAIN}")),
-                    false => Err(reason),
+                if !self.fits_other_mark(text.trim(), is_integer) {
+                    return Err(reason);
                 }
+                self.is_contradicted.set(true);
+                Err(format!("{reason}; pass the other, {START_AGAIN}"))
             }
             None => json::parse_text(text, ty),
         }))
@@ -113,6 +121,7 @@ impl Numbers {
             self.has_decimal_comma.set(self.has_decimal_comma.get() || mark == DecimalMark::Comma);
             self.has_doubtful_point.set(self.has_doubtful_point.get() || is_doubtful(digits, '.'));
             if self.has_decimal_comma.get() && self.has_doubtful_point.get() {
+                self.is_contradicted.set(true);
                 let reason = ambiguous(": the file has both decimal commas and numbers like 1.234");
                 return Err(format!("{reason}, {START_AGAIN}"));
             }

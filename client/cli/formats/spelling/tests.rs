@@ -36,7 +36,7 @@ fn spellings_with_one_reading_are_accepted() {
         (Type::Timestamp, "--epoch-unit ns --round", &["-1", "1969-12-31T23:59:59.9999Z"], "1969-12-31T23:59:59.999Z"),
         (Type::Timestamp, "--epoch-unit s", &["-0.5"], "1969-12-31T23:59:59.5Z"),
         (Type::Date, "--epoch-unit ms", &["1709510400000"], "2024-03-04"),
-        (Type::Float, "--round", &["1e-60"], "0.0"),
+        (Type::Float, "--round", &["1e-60", "1,5e-60"], "0.0"),
         (list(&Type::Int), "", &["[1.0, \"2\"]"], "[1,2]"),
         (Type::Boolean, "", &["TRUE", "True", "t", "Yes", "y", "1", " on "], "true"),
         (Type::Boolean, "", &["FALSE", "F", "no", "N", "0", "off"], "false"),
@@ -132,6 +132,25 @@ fn other_spellings_are_refused_with_the_option_that_decides() {
     for (ty, arguments, field, expected) in cases {
         let result = read(&spelling(arguments), field, &ty);
         assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{field:?} as {ty}: {result:?}");
+    }
+}
+
+#[test]
+fn only_a_contradiction_needs_a_restart() {
+    let cases = [
+        (Type::Double, "", "1.234", "2,5"),
+        (Type::Double, "--decimal-mark comma", "2,5", "1.5"),
+        (Type::Date, "", "17/06/2021", "06/17/2021"),
+        (Type::Date, "--date-order mdy", "06/17/2021", "17/06/2021"),
+    ];
+    for (ty, arguments, first, contradicting) in cases {
+        let Arguments { conventions } = Arguments::parse_from([""].into_iter().chain(arguments.split_whitespace()));
+        let spelling = Spelling::standard(&conventions);
+        let watched = |field: &str| spelling.watching(|| spelling.field(field, &ty).map_err(Fault::new));
+
+        assert!(watched(first).is_ok(), "{first}");
+        assert!(watched(contradicting).unwrap_err().needs_restart, "{contradicting}");
+        assert!(!watched("start again at line 1").unwrap_err().needs_restart, "after {contradicting}");
     }
 }
 
