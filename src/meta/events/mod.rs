@@ -22,7 +22,7 @@ use crate::legacy::event_text;
 use crate::metadata::{ClusterState, Epoch};
 
 pub use changes::changes;
-use removal::{BEFORE_ID, ListedEvent, Removal};
+use removal::{ListedEvent, Removal};
 
 /// A journal keeps this many of the newest events.
 pub const EVENTS_MAX: usize = 10_000;
@@ -93,12 +93,18 @@ impl Event {
     /// Twelve hex digits that identify the event on every node. The ID of a TRUNCATE or DROP never changes. The ID of
     /// another change of the metadata can, if the node that saw it first skipped epochs.
     pub fn id(&self) -> String {
-        let digest = match (self.epochs, self.text.split_once(BEFORE_ID)) {
-            (Some(_), Some((_, removed))) => Sha256::of(removed),
-            (Some((_, through)), None) => Sha256::of(format!("{through} {}", self.text)),
-            (None, _) => Sha256::of(self.to_wire()),
+        let digest = match self.epochs {
+            // The stored event has the removed ID only as the last word of its text.
+            Some(_) if self.is_removal() => Sha256::of(self.text.rsplit(' ').next().unwrap_or_default()),
+            Some((_, through)) => Sha256::of(format!("{through} {}", self.text)),
+            None => Sha256::of(self.to_wire()),
         };
         hex::encode(&digest[..6])
+    }
+
+    /// Whether it records a TRUNCATE or DROP. No other change of the metadata has their topic.
+    fn is_removal(&self) -> bool {
+        self.epochs.is_some() && self.topic == Topic::Command
     }
 
     /// Whether both record the same occurrence.
@@ -129,7 +135,7 @@ impl Journal {
 
         let mut all = Vec::new();
         for event in &self.0 {
-            let id = (event.epochs.is_some() && event.topic == Topic::Command).then(|| event.id());
+            let id = event.is_removal().then(|| event.id());
             let removal = id.and_then(|id| match recorded.remove(&id) {
                 Some((_, removal)) => removal.map(|removal| Removal { at: event.at, ..removal }),
                 None => event_text::removal(&id, event.at, &event.text),
