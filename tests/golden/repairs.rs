@@ -8,7 +8,8 @@ use trefoil_cluster::repair::job::{Answer, Batch, Call, Ledgers, Progress, Reque
 use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, LinkBytes, Unproven};
 use trefoil_meta::metadata::{
     Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairCounts, RepairExtent,
-    RepairFinding, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, apply,
+    RepairFinding, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairStarter, RepairState, RepairSummary,
+    apply,
 };
 use trefoil_model::{NodeId, Stamp, Vnode};
 
@@ -35,19 +36,27 @@ fn state() -> ClusterState {
     let mut state = ClusterState::decode(kept("v2/cluster-state-purge-resumed", &[])).expect("a state");
     let start = |key: &str, scope, regions, mode| {
         let spec = RepairSpec { scope, regions, mode, dry_run: false, give_up_after_s: 120 };
-        RepairChange::Start { key: key.to_owned(), spec, scheduled: false, at: AT }
+        RepairChange::Start { key: key.to_owned(), spec, starter: RepairStarter::Operator, at: AT }
     };
     let table = RepairScope::Table { keyspace: "shop".into(), table: "imported".into() };
     let keyspace = RepairScope::Keyspace { keyspace: "shop".into() };
     let regions = state.ring().region_names().map(str::to_owned).collect();
     let unproven = BTreeSet::from([state.schema().table_named("shop", "imported").expect("a table").id]);
     let (at, placement_sum) = (Stamp(AT.0 + 1), state.placement_sum());
-    let end =
-        RepairChange::End { job: 1, state: RepairState::NotProven, at, placement_sum, unproven, summary: summary() };
+    let end = RepairChange::End {
+        job: 1,
+        state: RepairState::NotProven,
+        at,
+        placement_sum,
+        unproven,
+        summary: summary(),
+        coverage: None,
+        extent: None,
+    };
     let schedule = RepairSchedule { enabled: true, mode: RepairMode::Reconcile, time_of_day_s: 60, alarm_after_s: 600 };
     for (name, change) in [
         ("observe", RepairChange::Observe { at: AT }),
-        ("schedule", RepairChange::Schedule { schedule, at: AT }),
+        ("schedule", RepairChange::Schedule { schedule, window_s: None, at: AT }),
         ("start-all", start("first", RepairScope::All, BTreeSet::new(), RepairMode::Audit)),
         ("start-table", start("second", table, regions, RepairMode::Audit)),
         ("start-keyspace", start("third", keyspace, BTreeSet::new(), RepairMode::Reconcile)),
@@ -131,7 +140,7 @@ pub fn audit_cycle() -> ([(&'static str, Entry); 2], ClusterState) {
         next
     };
     let schedule = RepairSchedule::default();
-    let window = Entry::Repair(RepairChange::ScheduleWithWindow { schedule, window_s: 7_200, at: AT });
+    let window = Entry::Repair(RepairChange::Schedule { schedule, window_s: Some(7_200), at: AT });
     let state = changed(changed(state(), &Entry::LevelRaised(Level::THREE)), &window);
     let at = Stamp(AT.0 + 86_400_000_000);
     let start = state.scheduled_repair(at).expect("a job that is due");
@@ -139,14 +148,15 @@ pub fn audit_cycle() -> ([(&'static str, Entry); 2], ClusterState) {
     let failed = state.schema().table_named("shop", "imported").expect("a table").id;
     let tables =
         state.schema().tables().map(|table| (table.id, move |vnode: Vnode| table.id != failed || vnode != Vnode(1)));
-    let end = Entry::Repair(RepairChange::EndNight {
+    let end = Entry::Repair(RepairChange::End {
         job: state.repairs().jobs().last().expect("a job").id,
         state: RepairState::NotProven,
         at: Stamp(at.0 + 1),
         placement_sum: state.placement_sum(),
         unproven: BTreeSet::from([failed]),
         summary: summary(),
-        coverage: AuditCoverage::new(&state, |vnode| vnode.0 < 3, tables),
+        coverage: Some(AuditCoverage::new(&state, |vnode| vnode.0 < 3, tables)),
+        extent: None,
     });
     let state = changed(state, &end);
     ([("v3/metadata-repair-window", window), ("v3/metadata-repair-end-night", end)], state)
@@ -177,12 +187,25 @@ fn an_incremental_audit_is_kept() {
     let mut state = ClusterState::decode(kept("v2/cluster-state-purge-resumed", &[])).expect("a state");
     let (scope, regions, mode) = (RepairScope::All, BTreeSet::new(), RepairMode::Audit);
     let spec = RepairSpec { scope, regions, mode, dry_run: false, give_up_after_s: 120 };
-    let start = Entry::Repair(RepairChange::StartIncremental { key: "changes".to_owned(), spec, at: AT });
+    let start = Entry::Repair(RepairChange::Start {
+        key: "changes".to_owned(),
+        spec,
+        starter: RepairStarter::OperatorIncremental,
+        at: AT,
+    });
     assert_eq!(Entry::decode(golden("v5/metadata-repair-incremental", &start.encode())).expect("an entry"), start);
 
     let (placement_sum, unproven) = (state.placement_sum(), BTreeSet::new());
-    let end =
-        RepairChange::End { job: 1, state: RepairState::Proven, at: AT, placement_sum, unproven, summary: summary() };
+    let end = RepairChange::End {
+        job: 1,
+        state: RepairState::Proven,
+        at: AT,
+        placement_sum,
+        unproven,
+        summary: summary(),
+        coverage: None,
+        extent: None,
+    };
     let levels = [Level::THREE, Level::FOUR, Level::FIVE].map(Entry::LevelRaised);
     for entry in levels.into_iter().chain([start, Entry::Repair(end)]) {
         let (next, verdict) = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry);
@@ -208,6 +231,8 @@ fn second_night() -> ClusterState {
         placement_sum: 0,
         unproven: BTreeSet::new(),
         summary: RepairSummary::default(),
+        coverage: None,
+        extent: None,
     };
     let (state, _) = after(&state, &Entry::Repair(cancel));
 
@@ -227,7 +252,7 @@ fn the_results_of_jobs_are_kept() {
     };
 
     let tables = state.schema().tables().map(|table| (table.id, |_: Vnode| true));
-    let end = RepairChange::EndAudit {
+    let end = RepairChange::End {
         job: job.id,
         state: RepairState::NotProven,
         at: Stamp(job.started_at.0 + 1_000_000),
@@ -235,7 +260,7 @@ fn the_results_of_jobs_are_kept() {
         unproven: BTreeSet::new(),
         summary: summary(),
         coverage: Some(AuditCoverage::new(&state, |vnode| vnode.0 >= 3, tables)),
-        extent: Box::new(extent.clone()),
+        extent: Some(Box::new(extent.clone())),
     };
     for (name, change) in
         [("end-audit", end), ("nightly-incremental", RepairChange::NightlyIncremental { enabled: false })]

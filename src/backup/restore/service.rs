@@ -232,7 +232,7 @@ impl Service<'_> {
             (true, RepairMode::Audit) => format!("the repair schedule (audit at {hour:02}:{minute:02} UTC)"),
             (true, RepairMode::Reconcile) => format!("the repair schedule (reconcile at {hour:02}:{minute:02} UTC)"),
         };
-        let change = RepairChange::ScheduleWithWindow { schedule, window_s: window_s.unwrap_or(0), at };
+        let change = RepairChange::Schedule { schedule, window_s: Some(window_s.unwrap_or(0)), at };
         changes.set(here.repairs().has_default_schedule(), text, Entry::Repair(change));
     }
 

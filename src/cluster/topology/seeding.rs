@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use trefoil_meta::metadata::{
-    ClusterState, Entry, Plan, RepairChange, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
+    ClusterState, Entry, Plan, RepairChange, RepairJob, RepairMode, RepairScope, RepairSpec, RepairStarter, RepairState,
 };
 use trefoil_model::Stamp;
 
@@ -73,6 +73,6 @@ fn audit(state: &ClusterState, plan: &Plan, regions: &BTreeSet<String>, at: Stam
         let mode = RepairMode::Audit;
         let spec = RepairSpec { scope, regions, mode, dry_run: false, give_up_after_s: GIVE_UP_AFTER_S };
         let key = format!("{prefix}{}", own.len() + 1);
-        Audits::Start(Box::new(Entry::Repair(RepairChange::Start { key, spec, scheduled: false, at })))
+        Audits::Start(Box::new(Entry::Repair(RepairChange::Start { key, spec, starter: RepairStarter::Operator, at })))
     }
 }

@@ -331,7 +331,7 @@ impl Entry {
             Entry::Certificates(change) => change.put(&mut out),
             Entry::Limits(change) => limits::put_change(&mut out, change),
             Entry::Settings(changes) => settings::put_entry(&mut out, changes),
-            Entry::Repair(change) => change.put(&mut out),
+            Entry::Repair(change) => repairs::put_change(&mut out, change),
             Entry::Voters(record) => voters::put_entry(&mut out, record),
             Entry::Topology(change) => change.put(&mut out),
             Entry::Sizing(change) => sizing::put_entry(&mut out, change),

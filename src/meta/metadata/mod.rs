@@ -97,8 +97,8 @@ pub use refusal::{Reason, Refusal};
 pub use repairs::conflicts::{Conflict, Conflicts};
 pub use repairs::{
     AuditCoverage, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairExtent, RepairFinding,
-    RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, RepairTotals, Repairs,
-    Verification,
+    RepairJob, RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairStarter, RepairState, RepairSummary,
+    RepairTotals, Repairs, Verification,
 };
 pub use roles::revocations::{CertificateChange, CertificateFacts, Revocation, RevocationTarget, Revocations};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};

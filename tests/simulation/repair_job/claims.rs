@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil_meta::metadata::{
-    Entry, Level, Plan, PlanStart, RepairChange, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
-    Rewind, RewoundTable, Target, TopologyChange,
+    Entry, Level, Plan, PlanStart, RepairChange, RepairMode, RepairScope, RepairSpec, RepairStarter, RepairState,
+    RepairSummary, Rewind, RewoundTable, Target, TopologyChange,
 };
 use trefoil_meta::ring::Phase;
 use trefoil_model::{Stamp, Vnode};
@@ -133,6 +133,8 @@ fn end_as_proven(world: &mut World, job: u64) {
         placement_sum: world.state.placement_sum(),
         unproven: BTreeSet::new(),
         summary: RepairSummary { tables: 3, vnodes: 3, vnodes_checked: 3, ..RepairSummary::default() },
+        coverage: None,
+        extent: None,
     };
     world.commit(Entry::Repair(end)).unwrap();
 }
@@ -165,7 +167,12 @@ fn a_start_in_the_future_neither_dates_a_proof_nor_silences_the_alarm() {
         let mut world = World::new(1, level);
         world.commit(Entry::Repair(RepairChange::Observe { at: world.time() })).unwrap();
         let at = Stamp(world.time().0 + YEAR_US);
-        let start = RepairChange::Start { key: "early".into(), spec: spec(RepairMode::Audit), scheduled: false, at };
+        let start = RepairChange::Start {
+            key: "early".into(),
+            spec: spec(RepairMode::Audit),
+            starter: RepairStarter::Operator,
+            at,
+        };
         world.commit(Entry::Repair(start)).unwrap();
 
         assert_eq!(world.finish(1).state, RepairState::Proven);

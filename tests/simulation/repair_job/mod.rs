@@ -12,8 +12,8 @@ mod world;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_meta::metadata::{
-    Entry, Level, Reason, RepairChange, RepairCounts, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState,
-    RepairSummary,
+    Entry, Level, Reason, RepairChange, RepairCounts, RepairJob, RepairMode, RepairScope, RepairSpec, RepairStarter,
+    RepairState, RepairSummary,
 };
 use trefoil_model::{DropTable, NodeId, Stamp, Vnode};
 
@@ -51,7 +51,7 @@ fn verified(world: &World) -> [bool; 3] {
 
 fn start_incremental(world: &mut World, spec: RepairSpec) -> Result<u64, Reason> {
     let key = format!("incremental {}", world.state.epoch());
-    let start = RepairChange::StartIncremental { key, spec, at: world.time() };
+    let start = RepairChange::Start { key, spec, starter: RepairStarter::OperatorIncremental, at: world.time() };
     world.commit(Entry::Repair(start)).map_err(|refusal| refusal.reason)?;
     Ok(world.state.repairs().jobs().last().unwrap().id)
 }
@@ -174,7 +174,16 @@ fn b071_a_placement_change_replans_the_audit() {
     [0, 15].into_iter().for_each(|vnode| renumber(&mut world, vnode));
     let (unproven, summary) = Default::default();
     world
-        .commit(Entry::Repair(RepairChange::End { job, state, at: world.time(), placement_sum, unproven, summary }))
+        .commit(Entry::Repair(RepairChange::End {
+            job,
+            state,
+            at: world.time(),
+            placement_sum,
+            unproven,
+            summary,
+            coverage: None,
+            extent: None,
+        }))
         .unwrap();
     assert_eq!((world.job(job).state, verified(&world)), (RepairState::Active, [false; 3]));
     assert_eq!(world.finish(job).state, RepairState::Proven);

@@ -18,7 +18,8 @@ const HOUR_US: i64 = 3_600 * SECOND as i64;
 const DAY_US: i64 = 24 * HOUR_US;
 
 pub(super) fn set_window(world: &mut World, window_s: u32) -> Result<Applied, Reason> {
-    let change = RepairChange::ScheduleWithWindow { schedule: RepairSchedule::default(), window_s, at: world.time() };
+    let change =
+        RepairChange::Schedule { schedule: RepairSchedule::default(), window_s: Some(window_s), at: world.time() };
     world.commit(Entry::Repair(change)).map_err(|refusal| refusal.reason)
 }
 
@@ -268,10 +269,12 @@ fn stored_bytes(tables: usize) -> (usize, usize) {
             placement_sum,
             unproven: BTreeSet::new(),
             summary: RepairSummary::default(),
+            coverage: None,
+            extent: None,
         };
         commit(&mut state, &Entry::Repair(cancel));
         let result = |index: usize| (table_id(index), move |vnode: Vnode| index == 0 || vnode.0 as usize != 4 * index);
-        let end = Entry::Repair(RepairChange::EndAudit {
+        let end = Entry::Repair(RepairChange::End {
             job,
             state: RepairState::NotProven,
             at,
@@ -279,7 +282,7 @@ fn stored_bytes(tables: usize) -> (usize, usize) {
             unproven: (1..tables).filter(|index| index / 256 == quarter as usize).map(table_id).collect(),
             summary: RepairSummary::default(),
             coverage: Some(AuditCoverage::new(&state, |vnode| vnode.0 / 1_024 == quarter, (0..tables).map(result))),
-            extent: Box::default(),
+            extent: Some(Box::default()),
         });
         largest = end.encode().len().max(largest);
         commit(&mut state, &end);

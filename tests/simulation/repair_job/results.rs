@@ -12,7 +12,16 @@ use super::{DAMAGE, UNITS, damaged, renumber, spec, start_incremental};
 
 fn cancel(world: &mut World, job: u64, summary: RepairSummary) {
     let state = RepairState::Cancelled;
-    let end = RepairChange::End { job, state, at: world.time(), placement_sum: 0, unproven: BTreeSet::new(), summary };
+    let end = RepairChange::End {
+        job,
+        state,
+        at: world.time(),
+        placement_sum: 0,
+        unproven: BTreeSet::new(),
+        summary,
+        coverage: None,
+        extent: None,
+    };
     world.commit(Entry::Repair(end)).unwrap();
 }
 

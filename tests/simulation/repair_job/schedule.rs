@@ -2,7 +2,7 @@
 
 use trefoil_meta::metadata::{
     Applied, Entry, Level, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, Reason, RepairChange, RepairMode, RepairSchedule,
-    RepairScope, RepairSpec, RepairState,
+    RepairScope, RepairSpec, RepairStarter, RepairState,
 };
 use trefoil_model::{NodeId, Stamp};
 
@@ -48,7 +48,7 @@ fn one_job_starts_every_night_but_the_first_and_missed_nights_are_made_up_once()
 fn a_changed_schedule_applies_from_now_on_and_the_alarm_outlives_it() {
     let mut world = World::new(1, Level::RELEASED);
     let set = |world: &mut World, schedule| {
-        world.commit(Entry::Repair(RepairChange::Schedule { schedule, at: world.time() }))
+        world.commit(Entry::Repair(RepairChange::Schedule { schedule, window_s: None, at: world.time() }))
     };
     let off = RepairSchedule { enabled: false, ..RepairSchedule::default() };
     run_until(&mut world, 5);
@@ -66,13 +66,15 @@ fn a_changed_schedule_applies_from_now_on_and_the_alarm_outlives_it() {
 
     // A clock that was a year ahead does not suspend the schedule for a year.
     let at = Stamp(world.time().0 + (8_760 * HOUR) as i64);
-    world.commit(Entry::Repair(RepairChange::Schedule { schedule: RepairSchedule::default(), at })).unwrap();
+    world
+        .commit(Entry::Repair(RepairChange::Schedule { schedule: RepairSchedule::default(), window_s: None, at }))
+        .unwrap();
     run_until(&mut world, 160);
     assert_eq!(starts(&world), [103, 146]);
 }
 
 fn start(world: &mut World, key: &str, spec: RepairSpec) -> Result<Applied, Reason> {
-    let start = RepairChange::Start { key: key.to_owned(), spec, scheduled: false, at: world.time() };
+    let start = RepairChange::Start { key: key.to_owned(), spec, starter: RepairStarter::Operator, at: world.time() };
     world.commit(Entry::Repair(start)).map_err(|refusal| refusal.reason)
 }
 
@@ -94,7 +96,18 @@ fn starts_are_idempotent_checked_and_bounded() {
     for _ in 0..2 * REPAIR_HISTORY_MAX {
         let (job, state, at) = (world.start_job(audit.clone()), RepairState::Cancelled, world.time());
         let (placement_sum, unproven, summary) = Default::default();
-        world.commit(Entry::Repair(RepairChange::End { job, state, at, placement_sum, unproven, summary })).unwrap();
+        world
+            .commit(Entry::Repair(RepairChange::End {
+                job,
+                state,
+                at,
+                placement_sum,
+                unproven,
+                summary,
+                coverage: None,
+                extent: None,
+            }))
+            .unwrap();
     }
     assert_eq!((world.state.repairs().jobs().len(), world.job(1).state), (REPAIR_HISTORY_MAX + 1, RepairState::Active));
     for _ in 1..OPEN_REPAIRS_MAX {

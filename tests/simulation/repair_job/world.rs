@@ -13,7 +13,7 @@ use trefoil_cluster::repair::job::{
 use trefoil_cluster::repair::outcome::{AuditOutcome, Finding, Unproven};
 use trefoil_meta::metadata::{
     Applied, BootstrapRecord, ClusterState, Entry, Epoch, Level, Member, RepairChange, RepairJob, RepairMode,
-    RepairSpec, RepairState, Verdict, apply, initial_state,
+    RepairSpec, RepairStarter, RepairState, Verdict, apply, initial_state,
 };
 use trefoil_meta::ring::Zone;
 use trefoil_model::{
@@ -208,14 +208,14 @@ impl World {
         self.state = Arc::new(next);
         match entry {
             _ if verdict != Ok(Applied::Changed) => {}
-            Entry::Repair(RepairChange::Start { .. }) => self.started = self.state.repairs().jobs().last().unwrap().id,
-            Entry::Repair(
-                RepairChange::End { job, state, .. } | RepairChange::EndAudit { job, state, coverage: None, .. },
-            ) => {
+            Entry::Repair(RepairChange::Start {
+                starter: RepairStarter::Schedule | RepairStarter::Operator, ..
+            }) => self.started = self.state.repairs().jobs().last().unwrap().id,
+            Entry::Repair(RepairChange::End { job, state, coverage: None, .. }) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
                 self.check_end(&before, before.repairs().job(job).unwrap(), state);
             }
-            Entry::Repair(RepairChange::EndNight { .. } | RepairChange::EndAudit { .. }) => {
+            Entry::Repair(RepairChange::End { .. }) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
                 for table in self.state.schema().tables() {
                     let verified_at = self.state.repairs().verification(table.id).and_then(|record| record.verified_at);
@@ -234,7 +234,7 @@ impl World {
 
     pub fn start_job(&mut self, spec: RepairSpec) -> u64 {
         let (key, at) = (format!("job {}", self.started + 1), self.time());
-        self.commit(Entry::Repair(RepairChange::Start { key, spec, scheduled: false, at })).unwrap();
+        self.commit(Entry::Repair(RepairChange::Start { key, spec, starter: RepairStarter::Operator, at })).unwrap();
         self.audits.clear();
         self.started
     }

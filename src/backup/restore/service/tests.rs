@@ -66,7 +66,7 @@ fn quota(subject: Subject, rate: u32) -> Entry {
 
 fn schedule(time_of_day_s: u32) -> Entry {
     let schedule = RepairSchedule { time_of_day_s, ..RepairSchedule::default() };
-    Entry::Repair(RepairChange::Schedule { schedule, at: Stamp(1) })
+    Entry::Repair(RepairChange::Schedule { schedule, window_s: None, at: Stamp(1) })
 }
 
 /// A cluster at level 2, like those of the second release, with the tables `ks.a` and `ks.b`.

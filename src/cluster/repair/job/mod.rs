@@ -248,12 +248,7 @@ impl Run {
         let job = job.id;
         let at = view.time;
         let placement_sum = view.state.placement_sum();
-        let change = match extent {
-            Some(extent) => {
-                RepairChange::EndAudit { job, state, at, placement_sum, unproven, summary, coverage, extent }
-            }
-            None => RepairChange::End { job, state, at, placement_sum, unproven, summary },
-        };
+        let change = RepairChange::End { job, state, at, placement_sum, unproven, summary, coverage, extent };
         Conclusion::new(view, state, change)
     }
 
@@ -262,7 +257,7 @@ impl Run {
         let is_cancelled = view.state.repairs().job(job)?.state == RepairState::Cancelled;
         let audit = self.audit().filter(|_| is_cancelled)?;
 
-        Some(Entry::Repair(RepairChange::EndAudit {
+        Some(Entry::Repair(RepairChange::End {
             job,
             state: RepairState::Cancelled,
             at: view.time,
@@ -270,7 +265,7 @@ impl Run {
             unproven: BTreeSet::new(),
             summary: RepairSummary::default(),
             coverage: None,
-            extent: Box::new(audit.extent(view)),
+            extent: Some(Box::new(audit.extent(view))),
         }))
     }
 

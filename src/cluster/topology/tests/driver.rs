@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_meta::metadata::{Entry, Plan, PlanOutcome, RepairChange, RepairState, TopologyChange};
+use trefoil_meta::metadata::{Entry, Plan, PlanOutcome, RepairChange, RepairStarter, RepairState, TopologyChange};
 use trefoil_meta::ring::{NodeState, Phase};
 use trefoil_model::{
     ColumnDefinition, ColumnKind, CreateTable, KeyspaceId, NodeId, Stamp, TableId, TableOptions, Type,
@@ -166,7 +166,18 @@ fn a_seeded_region_is_audited_locally_then_globally_before_it_counts() {
     let end = |world: &mut World, state: RepairState| {
         let (job, placement_sum) = (world.state.repairs().open_jobs().next().unwrap().id, world.state.placement_sum());
         let (at, unproven, summary) = Default::default();
-        world.apply(&Entry::Repair(RepairChange::End { job, state, at, placement_sum, unproven, summary })).unwrap();
+        world
+            .apply(&Entry::Repair(RepairChange::End {
+                job,
+                state,
+                at,
+                placement_sum,
+                unproven,
+                summary,
+                coverage: None,
+                extent: None,
+            }))
+            .unwrap();
     };
     waits(&mut world, Wait::LocalAudit);
     end(&mut world, RepairState::Proven);
@@ -176,7 +187,8 @@ fn a_seeded_region_is_audited_locally_then_globally_before_it_counts() {
     }
     waits(&mut world, Wait::Unproven);
     let spec = world.state.repairs().jobs().last().unwrap().spec.clone();
-    let by_hand = RepairChange::Start { key: "by hand".into(), spec, scheduled: false, at: Default::default() };
+    let by_hand =
+        RepairChange::Start { key: "by hand".into(), spec, starter: RepairStarter::Operator, at: Default::default() };
     world.apply(&Entry::Repair(by_hand)).unwrap();
     end(&mut world, RepairState::Proven);
     world.step();

@@ -52,7 +52,8 @@ impl ClusterState {
                 Entry::Limits(change) => next.limits.apply(&next.schema, &next.roles, change),
                 Entry::Settings(changes) => next.settings.apply(changes),
                 Entry::Repair(
-                    change @ (RepairChange::ScheduleWithWindow { .. } | RepairChange::NightlyIncremental { .. }),
+                    change @ (RepairChange::Schedule { window_s: Some(_), .. }
+                    | RepairChange::NightlyIncremental { .. }),
                 ) => next.edit_repairs().apply(change),
                 _ => {
                     let explanation = "only tables, roles, limits, settings and the repair schedule can be restored";

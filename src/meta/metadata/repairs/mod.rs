@@ -12,12 +12,11 @@
 //! - Each vnode of a table was proven in all its regions by an audit that started at or after its `verified_at`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use trefoil_model::codec::varint::Reader;
 use trefoil_model::codec::wire::Wire;
-use trefoil_model::{NodeId, Result, Stamp, TableId, Vnode, wire_enum, wire_struct};
+use trefoil_model::{NodeId, Result, Stamp, TableId, Vnode, wire_struct};
 
 use super::apply::no_keyspace;
 use super::change_streams::ChangeStreams;
@@ -30,6 +29,7 @@ use conflicts::{Conflict, Conflicts};
 use ending::Ending;
 
 pub use coverage::AuditCoverage;
+pub(super) use encoding::{KINDS, put_change, read_change};
 pub use job::{
     RepairCounts, RepairFinding, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
 };
@@ -39,14 +39,12 @@ pub use schedule::{RepairSchedule, Verification};
 pub(super) mod conflicts;
 mod coverage;
 pub(super) mod cycle;
+mod encoding;
 mod ending;
 pub(super) mod incremental;
 mod job;
 pub(super) mod results;
 mod schedule;
-
-/// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=93;
 
 /// The maximum number of jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -66,9 +64,8 @@ pub enum RepairChange {
         key: String,
         /// The parameters.
         spec: RepairSpec,
-        /// Whether the schedule asks for it. Then it starts only if it is due, and from level 3 a reconcile job starts
-        /// together with an audit.
-        scheduled: bool,
+        /// Who starts it.
+        starter: RepairStarter,
         /// The proposer's time.
         at: Stamp,
     },
@@ -79,7 +76,7 @@ pub enum RepairChange {
         /// False to resume.
         paused: bool,
     },
-    /// Ends an open job.
+    /// Ends an open job. For an audit that was cancelled already, it records only the extent.
     End {
         /// The job.
         job: u64,
@@ -91,13 +88,19 @@ pub enum RepairChange {
         placement_sum: u64,
         /// The job's tables that were not proven equal.
         unproven: BTreeSet<TableId>,
-        /// The results.
+        /// The results, without the vnodes that are left for later nights.
         summary: RepairSummary,
+        /// The results by table and vnode, if it is a nightly full audit, which may have covered only some vnodes.
+        coverage: Option<AuditCoverage>,
+        /// The extent of the data that it has read, if it is an audit.
+        extent: Option<Box<RepairExtent>>,
     },
     /// Replaces the schedule.
     Schedule {
         /// The new one.
         schedule: RepairSchedule,
+        /// The new [`ClusterState::audit_window_s`]; `None` keeps the present one.
+        window_s: Option<u32>,
         /// The proposer's time.
         at: Stamp,
     },
@@ -105,32 +108,6 @@ pub enum RepairChange {
     Observe {
         /// The proposer's time.
         at: Stamp,
-    },
-    /// Replaces the schedule and the window of the nightly audit.
-    ScheduleWithWindow {
-        /// The new schedule.
-        schedule: RepairSchedule,
-        /// The new [`ClusterState::audit_window_s`].
-        window_s: u32,
-        /// The proposer's time.
-        at: Stamp,
-    },
-    /// Ends a nightly audit, which may have covered only some vnodes.
-    EndNight {
-        /// The job.
-        job: u64,
-        /// Its final state.
-        state: RepairState,
-        /// The proposer's time.
-        at: Stamp,
-        /// [`ClusterState::placement_sum`] when the result was reached.
-        placement_sum: u64,
-        /// The job's tables that had a failure or a remaining difference.
-        unproven: BTreeSet<TableId>,
-        /// The results, without the vnodes that are left for later nights.
-        summary: RepairSummary,
-        /// The results by table and vnode.
-        coverage: AuditCoverage,
     },
     /// Updates the known conflicts between replicas after an audit.
     Conflicts {
@@ -153,35 +130,6 @@ pub enum RepairChange {
         /// The vnodes that may have lost rows.
         vnodes: BTreeSet<Vnode>,
     },
-    /// Starts an incremental audit, unless a job with this key is known.
-    StartIncremental {
-        /// The idempotency key.
-        key: String,
-        /// The parameters.
-        spec: RepairSpec,
-        /// The proposer's time.
-        at: Stamp,
-    },
-    /// Ends an audit like `End` or `EndNight`, and records what it has read. For an audit that was cancelled already,
-    /// it records only that.
-    EndAudit {
-        /// The job.
-        job: u64,
-        /// Its final state.
-        state: RepairState,
-        /// The proposer's time.
-        at: Stamp,
-        /// [`ClusterState::placement_sum`] when the result was reached.
-        placement_sum: u64,
-        /// The job's tables that were not proven equal.
-        unproven: BTreeSet<TableId>,
-        /// The results.
-        summary: RepairSummary,
-        /// The results by table and vnode, if it is a nightly full audit.
-        coverage: Option<AuditCoverage>,
-        /// The extent of the data that it has read.
-        extent: Box<RepairExtent>,
-    },
     /// Sets [`Repairs::allows_nightly_incremental`]. A night that has begun keeps its jobs.
     NightlyIncremental {
         /// False to switch the nightly incremental audit off.
@@ -190,20 +138,26 @@ pub enum RepairChange {
 }
 
 /// The initiator of a job.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Starter {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairStarter {
+    /// The schedule. The job starts only if it is due, and a reconcile job starts together with an audit.
     Schedule,
-    Operator { is_incremental: bool },
+    /// An operator, or a change of the topology.
+    Operator,
+    /// An operator who asks for an incremental audit.
+    OperatorIncremental,
 }
 
 impl RepairChange {
     /// The lowest cluster level at which it is allowed.
     pub(super) fn level(&self) -> Level {
         match self {
-            RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
+            RepairChange::End { extent: Some(_), .. } | RepairChange::NightlyIncremental { .. } => Level::SIX,
+            RepairChange::Start { starter: RepairStarter::OperatorIncremental, .. } => Level::FIVE,
             RepairChange::Conflicts { .. } | RepairChange::Healing { .. } | RepairChange::Lost { .. } => Level::FOUR,
-            RepairChange::StartIncremental { .. } => Level::FIVE,
-            RepairChange::EndAudit { .. } | RepairChange::NightlyIncremental { .. } => Level::SIX,
+            RepairChange::Schedule { window_s: Some(_), .. } | RepairChange::End { coverage: Some(_), .. } => {
+                Level::THREE
+            }
             _ => Level::TWO,
         }
     }
@@ -231,21 +185,6 @@ struct Ledger {
     tables: BTreeMap<TableId, Verification>,
 }
 
-wire_enum!(RepairChange {
-    81 => Start { key, spec, scheduled, at },
-    82 => Pause { job, paused },
-    83 => End { job, state, at, placement_sum, unproven, summary },
-    84 => Schedule { schedule, at },
-    85 => Observe { at },
-    86 => ScheduleWithWindow { schedule, window_s, at },
-    87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
-    88 => Conflicts { found, resolved },
-    89 => Healing { node, vnodes, ended },
-    90 => Lost { vnodes },
-    91 => StartIncremental { key, spec, at },
-    92 => EndAudit { job, state, at, placement_sum, unproven, summary, coverage, extent },
-    93 => NightlyIncremental { enabled },
-});
 wire_struct!(Ledger { schedule, served_through, last_id, jobs, tables });
 
 impl RepairSpec {
@@ -311,13 +250,7 @@ impl Repairs {
 impl RepairEditor<'_> {
     pub(super) fn apply(&mut self, change: &RepairChange) -> Verdict {
         match change {
-            RepairChange::Start { key, spec, scheduled, at } => {
-                let starter = if *scheduled { Starter::Schedule } else { Starter::Operator { is_incremental: false } };
-                self.start_repair(key, spec, starter, *at)
-            }
-            RepairChange::StartIncremental { key, spec, at } => {
-                self.start_repair(key, spec, Starter::Operator { is_incremental: true }, *at)
-            }
+            RepairChange::Start { key, spec, starter, at } => self.start_repair(key, spec, *starter, *at),
             RepairChange::Pause { job, paused } => {
                 let state = if *paused { RepairState::Paused } else { RepairState::Active };
                 match self.repairs.open_position(*job).filter(|at| self.repairs.ledger.jobs[*at].state != state) {
@@ -326,26 +259,7 @@ impl RepairEditor<'_> {
                 }
                 Ok(Applied::Changed)
             }
-            &RepairChange::End { job, state, at, placement_sum, ref unproven, ref summary } => {
-                self.end_repair(&Ending { job, state, at, placement_sum, unproven, summary }, None)
-            }
-            RepairChange::Schedule { schedule, at } => self.repairs.set_schedule(self.schema, *schedule, *at),
-            RepairChange::Conflicts { found, resolved } => {
-                let stays = |it: &Conflict| self.schema.tables.contains_key(&it.table) && !resolved.contains(&it.id());
-                Ok(self.repairs.conflicts.update(found, stays))
-            }
-            RepairChange::Healing { node, vnodes, ended } => {
-                Ok(self.change_streams.mark_healing(self.level, self.epoch, *node, vnodes, *ended))
-            }
-            RepairChange::Lost { vnodes } => Ok(self.change_streams.count_loss(self.ring, vnodes)),
-            RepairChange::Observe { at } => self.repairs.observe_tables(self.schema, *at),
-            RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
-                self.repairs.set_audit_window(self.schema, *schedule, *window_s, *at)
-            }
-            &RepairChange::EndNight { job, state, at, placement_sum, ref unproven, ref summary, ref coverage } => {
-                self.end_repair(&Ending { job, state, at, placement_sum, unproven, summary }, Some(coverage))
-            }
-            &RepairChange::EndAudit {
+            &RepairChange::End {
                 job,
                 state,
                 at,
@@ -355,15 +269,32 @@ impl RepairEditor<'_> {
                 ref coverage,
                 ref extent,
             } => {
-                self.end_audit(&Ending { job, state, at, placement_sum, unproven, summary }, coverage.as_ref(), extent)
+                let ending = Ending { job, state, at, placement_sum, unproven, summary };
+                match extent {
+                    Some(extent) => self.end_audit(&ending, coverage.as_ref(), extent),
+                    None => self.end_repair(&ending, coverage.as_ref()),
+                }
             }
+            RepairChange::Schedule { schedule, window_s, at } => match window_s {
+                Some(window_s) => self.repairs.set_audit_window(self.schema, *schedule, *window_s, *at),
+                None => self.repairs.set_schedule(self.schema, *schedule, *at),
+            },
+            RepairChange::Conflicts { found, resolved } => {
+                let stays = |it: &Conflict| self.schema.tables.contains_key(&it.table) && !resolved.contains(&it.id());
+                Ok(self.repairs.conflicts.update(found, stays))
+            }
+            RepairChange::Healing { node, vnodes, ended } => {
+                Ok(self.change_streams.mark_healing(self.level, self.epoch, *node, vnodes, *ended))
+            }
+            RepairChange::Lost { vnodes } => Ok(self.change_streams.count_loss(self.ring, vnodes)),
+            RepairChange::Observe { at } => self.repairs.observe_tables(self.schema, *at),
             RepairChange::NightlyIncremental { enabled } => Ok(self.repairs.switch_nightly_incremental(*enabled)),
         }
     }
 
-    fn start_repair(&mut self, key: &str, spec: &RepairSpec, starter: Starter, at: Stamp) -> Verdict {
-        let scheduled = starter == Starter::Schedule;
-        let is_incremental = starter == Starter::Operator { is_incremental: true };
+    fn start_repair(&mut self, key: &str, spec: &RepairSpec, starter: RepairStarter, at: Stamp) -> Verdict {
+        let scheduled = starter == RepairStarter::Schedule;
+        let is_incremental = starter == RepairStarter::OperatorIncremental;
         let refuse = |reason, explanation: String| Err(Refusal::new(reason, "cannot start the repair", explanation));
 
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
@@ -492,11 +423,6 @@ pub(super) fn regions_of_table<'a>(
         replication.is_some_and(|copies| copies.is_empty() || copies.get(*region).is_some_and(|count| *count > 0))
     };
     ring.region_names().filter(has_replicas)
-}
-
-/// Reads the body of an entry whose kind has been read already.
-pub(super) fn read_change(kind: u8, reader: &mut Reader) -> Result<RepairChange> {
-    RepairChange::from_wire("metadata entry", [&[kind][..], &reader.rest()[..]].concat().into())
 }
 
 pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trefoil_model::{Stamp, TableId, wire_struct};
 
-use super::{RepairChange, RepairMode, RepairScope, RepairSpec, Repairs};
+use super::{RepairChange, RepairMode, RepairScope, RepairSpec, RepairStarter, Repairs};
 use crate::metadata::schema::Schema;
 use crate::metadata::{Applied, Entry, Reason, Refusal, Verdict};
 
@@ -119,7 +119,7 @@ impl Repairs {
             give_up_after_s: SCHEDULED_GIVE_UP_AFTER_S,
         };
         let key = format!("scheduled {}", self.ledger.schedule.latest(now));
-        Some(Entry::Repair(RepairChange::Start { key, spec, scheduled: true, at: now }))
+        Some(Entry::Repair(RepairChange::Start { key, spec, starter: RepairStarter::Schedule, at: now }))
     }
 
     /// The entry that records the existence of new tables and arms the schedule, if either is needed.

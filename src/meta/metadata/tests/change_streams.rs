@@ -221,7 +221,7 @@ fn healing_resets_its_vnode_when_each_replica_ends_even_after_the_job() {
     let mut state = ready();
     let (scope, mode) = (RepairScope::All, RepairMode::Audit);
     let spec = RepairSpec { scope, regions: BTreeSet::new(), mode, dry_run: false, give_up_after_s: 1 };
-    let start = RepairChange::Start { key: "job".into(), spec, scheduled: false, at: Stamp(1) };
+    let start = RepairChange::Start { key: "job".into(), spec, starter: RepairStarter::Operator, at: Stamp(1) };
     let cancel = RepairChange::End {
         job: 1,
         state: RepairState::Cancelled,
@@ -229,6 +229,8 @@ fn healing_resets_its_vnode_when_each_replica_ends_even_after_the_job() {
         placement_sum: state.placement_sum(),
         unproven: BTreeSet::new(),
         summary: RepairSummary::default(),
+        coverage: None,
+        extent: None,
     };
     for entry in
         [Entry::Repair(start), healing(2, 0, None), healing(2, 1, None), Entry::Repair(cancel), healing(3, 0, None)]

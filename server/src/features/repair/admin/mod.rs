@@ -19,7 +19,7 @@ use tonic::Status;
 use trefoil_cluster::repair::job::Progress;
 use trefoil_meta::metadata::{
     Applied, ClusterState, Entry, REPAIR_HISTORY_MAX, RepairChange, RepairJob, RepairMode, RepairSchedule, RepairScope,
-    RepairSpec, RepairState,
+    RepairSpec, RepairStarter, RepairState,
 };
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -75,10 +75,8 @@ impl RepairAdmin {
 
         let key = if key.is_empty() { Uuid::new_v4().to_string() } else { key };
         let at = time_to_record(&self.cluster.shared).await;
-        let start = match incremental {
-            true => RepairChange::StartIncremental { key: key.clone(), spec, at },
-            false => RepairChange::Start { key: key.clone(), spec, scheduled: false, at },
-        };
+        let starter = if incremental { RepairStarter::OperatorIncremental } else { RepairStarter::Operator };
+        let start = RepairChange::Start { key: key.clone(), spec, starter, at };
 
         let (applied, state) = self.change_repairs(start).await?;
         let job = state.repairs().jobs().iter().find(|job| job.key == key).ok_or_else(not_applied_here)?;
@@ -153,6 +151,8 @@ impl RepairAdmin {
             placement_sum: 0,
             unproven: BTreeSet::new(),
             summary,
+            coverage: None,
+            extent: None,
         };
 
         let (_, state) = self.change_repairs(cancel).await?;
@@ -194,10 +194,7 @@ impl RepairAdmin {
             alarm_after_s: request.alarm_after_s.unwrap_or(old.alarm_after_s),
         };
         let at = time_to_record(&self.cluster.shared).await;
-        let change = match request.window_s {
-            Some(window_s) => RepairChange::ScheduleWithWindow { schedule, window_s, at },
-            None => RepairChange::Schedule { schedule, at },
-        };
+        let change = RepairChange::Schedule { schedule, window_s: request.window_s, at };
 
         for change in [change].into_iter().chain(switch) {
             self.change_repairs(change).await?;

@@ -87,14 +87,9 @@ async fn propose(cluster: Arc<Cluster>, entry: Entry) {
         (Ok(Applied::Changed), Entry::Repair(RepairChange::Start { .. })) => {
             tracing::info!("started the scheduled repair job");
         }
-        (
-            Ok(Applied::Changed),
-            Entry::Repair(
-                RepairChange::End { job, state, summary, .. }
-                | RepairChange::EndNight { job, state, summary, .. }
-                | RepairChange::EndAudit { job, state, summary, .. },
-            ),
-        ) if state != RepairState::Cancelled => {
+        (Ok(Applied::Changed), Entry::Repair(RepairChange::End { job, state, summary, .. }))
+            if state != RepairState::Cancelled =>
+        {
             let rows = summary.counts;
             let unchecked = summary.vnodes - summary.vnodes_checked;
             let is_equal = rows.differing == 0 && unchecked == 0;
