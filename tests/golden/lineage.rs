@@ -1,7 +1,7 @@
 //! The digests of replaced definitions, and the states that they reject.
 
 use trefoil_meta::metadata::{
-    Applied, ClusterState, Entry, Epoch, Grant, Level, Right, RoleAction, RoleChange, Scope, apply,
+    Applied, ClusterState, Entry, Epoch, Grant, Level, Permit, Right, RoleAction, RoleChange, Scope, apply,
 };
 use trefoil_model::{
     ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, InertValue, TableId, TableOptions, Type,
@@ -19,8 +19,8 @@ fn create(name: &str) -> Entry {
     role(name, RoleAction::Create { password: None, if_not_exists: false, login: None })
 }
 
-fn reading() -> Vec<Grant> {
-    vec![Grant { right: Right::Read, scope: Scope::Everything }]
+fn reading() -> Vec<Permit> {
+    vec![Grant { right: Right::Read, scope: Scope::Everything }.into()]
 }
 
 fn setting(level: &str) -> Entry {

@@ -24,8 +24,8 @@ fn roles_are_kept() {
         ("create", "app", RoleAction::Create { password: hash(1), if_not_exists: false, login: None }),
         ("create-without-password", "probe", RoleAction::Create { password: None, if_not_exists: true, login: None }),
         ("set-password", "app", RoleAction::SetPassword(hash(2))),
-        ("grant", "app", RoleAction::Grant(grants)),
-        ("revoke", "app", RoleAction::Revoke(vec![admin])),
+        ("grant", "app", RoleAction::Grant(grants.into_iter().map(Into::into).collect())),
+        ("revoke", "app", RoleAction::Revoke(vec![admin.into()])),
         ("drop", "probe", RoleAction::Drop { if_exists: true }),
     ];
     let (mut state, _) = apply(&before, Epoch { generation: 0, index: 8 }, &Entry::LevelRaised(Level::TWO));

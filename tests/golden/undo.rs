@@ -26,7 +26,7 @@ pub fn kept_undo() -> Entry {
         keyspace_options: BTreeMap::new(),
         merges: BTreeMap::from([(TABLE, 1)]),
         until: Stamp(1_700_000_000_000_000),
-        grants: vec![RoleChange { role: "reader".into(), action: RoleAction::Grant(vec![grant]) }],
+        grants: vec![RoleChange { role: "reader".into(), action: RoleAction::Grant(vec![grant.into()]) }],
         quotas: BTreeMap::from([(Subject::Table("shop".into(), "undone".into()), quota)]),
     }))
 }

@@ -118,7 +118,7 @@ fn with_role() -> ClusterState {
     let entries = [
         Entry::LevelRaised(Level::RELEASED),
         role_change(RoleAction::Create { password: None, if_not_exists: false, login: None }),
-        role_change(RoleAction::Grant((0..9_997).map(on_bucket).collect())),
+        role_change(RoleAction::Grant((0..9_997).map(on_bucket).map(Into::into).collect())),
     ];
     entries.iter().fold(state(), |state, entry| apply(&state, state.epoch(), entry).0)
 }

@@ -131,7 +131,7 @@ impl Service<'_> {
 
         changes.restored.extend(grants.iter().map(|grant| format!("{grant} for role {name}")));
         if !grants.is_empty() {
-            changes.entries.push(change(name, RoleAction::granting(grants)));
+            changes.entries.push(change(name, RoleAction::Grant(grants)));
         }
     }
 

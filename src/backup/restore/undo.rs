@@ -185,7 +185,7 @@ impl UndoPlan {
             };
             let missing: Vec<Permit> = removed.filter(|grant| !present.holds(grant)).collect();
             if !missing.is_empty() {
-                self.begun.grants.push(RoleChange { role: name.to_owned(), action: RoleAction::granting(missing) });
+                self.begun.grants.push(RoleChange { role: name.to_owned(), action: RoleAction::Grant(missing) });
             }
         }
 

@@ -141,7 +141,7 @@ impl StatementAdmin {
         let mut warnings: Vec<String> =
             changed.iter().map(|created| created.warning.clone()).filter(|text| !text.is_empty()).collect();
         if options.superuser == Some(true) && changed.as_ref().is_ok_and(|created| created.applied) {
-            changed = self.roles.change_permits(call, name, RoleAction::granting, vec![SUPERUSER]).await;
+            changed = self.roles.change_permits(call, name, RoleAction::Grant, vec![SUPERUSER]).await;
         }
         warnings.extend(self.role_warnings(changed)?);
         Ok(warnings)
@@ -221,7 +221,7 @@ impl StatementAdmin {
             state.roles().get(name).ok_or_else(|| unknown(name))?;
             return Ok(vec![format!("nothing was granted: {reason}")]);
         }
-        self.role_warnings(self.roles.change_permits(call, name, RoleAction::granting, permits).await)
+        self.role_warnings(self.roles.change_permits(call, name, RoleAction::Grant, permits).await)
     }
 
     /// As in Cassandra, revoking a permission that was not granted is only worth a warning, unless the role has it.
@@ -248,8 +248,7 @@ impl StatementAdmin {
         }
 
         if !held.is_empty() {
-            warnings
-                .extend(self.role_warnings(self.roles.change_permits(call, name, RoleAction::revoking, held).await)?);
+            warnings.extend(self.role_warnings(self.roles.change_permits(call, name, RoleAction::Revoke, held).await)?);
         }
         warnings.extend(call.auth().is_superuser(name).then(|| superuser_warning(name)));
         Ok(warnings)

@@ -72,7 +72,7 @@ fn schedule(time_of_day_s: u32) -> Entry {
 /// A cluster at level 2, like those of the second release, with the tables `ks.a` and `ks.b`.
 fn source() -> ClusterState {
     let keyspace = CreateKeyspace { name: "ks".into(), replication: Default::default(), if_not_exists: false };
-    let grants = vec![
+    let grants = [
         Grant { right: Right::Read, scope: Scope::Keyspace("ks".into()) },
         on_table(Right::Write, "a"),
         on_table(Right::Schema, "b"),
@@ -83,9 +83,9 @@ fn source() -> ClusterState {
         table(1, "a"),
         table(2, "b"),
         create("app", 1),
-        change("app", RoleAction::Grant(grants)),
+        change("app", RoleAction::Grant(grants.map(Permit::from).into())),
         create("boss", 2),
-        change("boss", RoleAction::Grant(vec![Grant { right: Right::Admin, scope: Scope::Everything }])),
+        change("boss", RoleAction::Grant(vec![Grant { right: Right::Admin, scope: Scope::Everything }.into()])),
         quota(Subject::Role("app".into()), 10),
         quota(Subject::Table("ks".into(), "a".into()), 20),
         Entry::Limits(LimitChange::SetAdaptive(Some(AdaptiveLimit::default()))),
@@ -170,7 +170,7 @@ fn an_existing_role_keeps_its_password_and_gains_grants_only_on_what_is_created(
 
 #[test]
 fn a_dropped_role_is_listed_and_a_revoked_grant_stays_revoked() {
-    let revoked = change("app", RoleAction::Revoke(vec![on_table(Right::Schema, "b")]));
+    let revoked = change("app", RoleAction::Revoke(vec![on_table(Right::Schema, "b").into()]));
     let here = later(&[change("boss", RoleAction::Drop { if_exists: false }), revoked, drop_table("a")]);
     let (entry, roles, _) = plan(&here, &[("a", "a")]);
     assert_eq!(roles.roles, ["boss"]);
@@ -238,7 +238,7 @@ fn memberships_logins_parts_and_revocations_return_with_missing_roles() {
     };
     let source = later(&[
         change("team", RoleAction::Create { password: None, if_not_exists: false, login: Some(false) }),
-        change("team", RoleAction::granting(vec![Permit { permission: Permission::Drop, scope: Scope::Everything }])),
+        change("team", RoleAction::Grant(vec![Permit { permission: Permission::Drop, scope: Scope::Everything }])),
         change("app", RoleAction::GrantRole("team".into())),
         Entry::Certificates(CertificateChange::Outdate { role: "app".into(), at_s: 3 }),
         Entry::Certificates(CertificateChange::DropRole { role: "boss".into(), if_exists: false, at_s: 4 }),

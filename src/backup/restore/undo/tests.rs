@@ -357,13 +357,13 @@ fn a_column_that_was_dropped_from_a_recreated_table_stays_dropped() {
 fn grants_and_quotas_come_back_only_if_the_drop_removed_them() {
     let role = |name: &str, action| Entry::Role(RoleChange { role: name.into(), action });
     let new = |name: &str| role(name, RoleAction::Create { password: None, if_not_exists: false, login: None });
-    let read = || vec![Grant { right: Right::Read, scope: Scope::Table("ks".into(), "t".into()) }];
+    let read = || vec![Permit::from(Grant { right: Right::Read, scope: Scope::Table("ks".into(), "t".into()) })];
     let quota = Quota { rate: NonZeroU32::new(5), concurrency: None };
     let rights = [
         new("app"),
         new("gone"),
         role("app", RoleAction::Grant(read())),
-        role("app", RoleAction::granting(vec![Permit { permission: Permission::Drop, scope: read().remove(0).scope }])),
+        role("app", RoleAction::Grant(vec![Permit { permission: Permission::Drop, scope: read().remove(0).scope }])),
         role("gone", RoleAction::Grant(read())),
         Entry::Limits(LimitChange::SetQuota(Subject::Table("ks".into(), "t".into()), quota)),
     ];

@@ -11,7 +11,7 @@ use trefoil_model::codec::varint::{Reader, put_bytes};
 
 use crate::metadata::encoding::parts;
 use crate::metadata::{
-    Applied, ClusterState, Entry, Grant, Reason, Refusal, Right, RoleAction, RoleChange, Scope, Verdict,
+    Applied, ClusterState, Entry, Permission, Permit, Reason, Refusal, Right, RoleAction, RoleChange, Scope, Verdict,
 };
 
 /// The kind of [`Entry::CreatedBy`].
@@ -61,8 +61,8 @@ pub(in crate::metadata) fn create(state: &mut ClusterState, role: &str, creation
     }
 
     next.index_names();
-    let grants = RIGHTS.map(|right| Grant { right, scope: scope.clone() });
-    let change = RoleChange { role: role.to_owned(), action: RoleAction::Grant(grants.into()) };
+    let permits = RIGHTS.map(|right| Permit { permission: Permission::Right(right), scope: scope.clone() });
+    let change = RoleChange { role: role.to_owned(), action: RoleAction::Grant(permits.into()) };
     if let Err(mut refusal) = next.edit_roles().change_role(&change) {
         if refusal.reason == Reason::TooMany {
             refusal.explanation += ", and auth.cassandra_rights gives a creator three; revoke unused grants";

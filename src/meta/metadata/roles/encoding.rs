@@ -5,7 +5,7 @@
 //!            64 create: password | if not exists u8   65 drop: if exists u8   66 set password: password
 //!            67 grant, 68 revoke: count varint | grant ...
 //!            150 create with login: as 64 | login u8   151 set login: login u8   152 grant role, 153 revoke role: text
-//!            154 grant permits, 155 revoke permits: count varint | permit ...
+//!            154 grant, 155 revoke, with a part of the schema right: count varint | permit ...
 //!  section   count varint | (role text | password | count varint | grant ...) ...     roles and grants ascend
 //!  additions count varint | (role text | option (login u8) | option (outdated time) | member of | permits) ...
 //!  permit    as a grant, with the further rights 9 create, 10 alter and 11 drop
@@ -23,6 +23,7 @@ use trefoil_model::codec::wire::Wire;
 
 use super::{
     BucketPath, Grant, PasswordHash, Permission, Permit, ROLES_MAX, Right, Role, RoleAction, RoleChange, Scope,
+    has_parts,
 };
 use crate::metadata::encoding::parts::{ascending, flag, list, put_text};
 use crate::metadata::{ClusterState, Level};
@@ -36,8 +37,8 @@ const CREATE_WITH_LOGIN: u8 = 150;
 const SET_LOGIN: u8 = 151;
 const GRANT_ROLE: u8 = 152;
 const REVOKE_ROLE: u8 = 153;
-const GRANT_PERMITS: u8 = 154;
-const REVOKE_PERMITS: u8 = 155;
+const GRANT_WITH_PARTS: u8 = 154;
+const REVOKE_WITH_PARTS: u8 = 155;
 
 /// The numbers of the parts of the schema right, which follow those of the rights.
 const CREATE_PART: u8 = 9;
@@ -55,8 +56,8 @@ pub(in crate::metadata) const KINDS: [u8; 11] = [
     SET_LOGIN,
     GRANT_ROLE,
     REVOKE_ROLE,
-    GRANT_PERMITS,
-    REVOKE_PERMITS,
+    GRANT_WITH_PARTS,
+    REVOKE_WITH_PARTS,
 ];
 
 /// The kinds of a password.
@@ -75,13 +76,13 @@ pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, RoleChange { role, acti
         RoleAction::Create { login: Some(_), .. } => CREATE_WITH_LOGIN,
         RoleAction::Drop { .. } => DROP,
         RoleAction::SetPassword(_) => SET_PASSWORD,
+        RoleAction::Grant(permits) if has_parts(permits) => GRANT_WITH_PARTS,
         RoleAction::Grant(_) => GRANT,
+        RoleAction::Revoke(permits) if has_parts(permits) => REVOKE_WITH_PARTS,
         RoleAction::Revoke(_) => REVOKE,
         RoleAction::SetLogin(_) => SET_LOGIN,
         RoleAction::GrantRole(_) => GRANT_ROLE,
         RoleAction::RevokeRole(_) => REVOKE_ROLE,
-        RoleAction::GrantPermits(_) => GRANT_PERMITS,
-        RoleAction::RevokePermits(_) => REVOKE_PERMITS,
     });
     put_text(out, role);
 
@@ -93,10 +94,9 @@ pub(in crate::metadata) fn put_change(out: &mut Vec<u8>, RoleChange { role, acti
         }
         RoleAction::Drop { if_exists } => out.push(u8::from(*if_exists)),
         RoleAction::SetPassword(password) => put_password(out, password.as_ref()),
-        RoleAction::Grant(grants) | RoleAction::Revoke(grants) => put_grants(out, grants.iter()),
+        RoleAction::Grant(permits) | RoleAction::Revoke(permits) => permits.put(out),
         RoleAction::SetLogin(login) => out.push(u8::from(*login)),
         RoleAction::GrantRole(other) | RoleAction::RevokeRole(other) => put_text(out, other),
-        RoleAction::GrantPermits(permits) | RoleAction::RevokePermits(permits) => permits.put(out),
     }
 }
 
@@ -111,13 +111,13 @@ pub(in crate::metadata) fn read_change(kind: u8, reader: &mut Reader) -> Result<
         },
         DROP => RoleAction::Drop { if_exists: flag(reader)? },
         SET_PASSWORD => RoleAction::SetPassword(password(reader)?),
-        GRANT => RoleAction::Grant(list(reader, grant)?),
-        REVOKE => RoleAction::Revoke(list(reader, grant)?),
+        GRANT => RoleAction::Grant(whole_rights(reader)?),
+        REVOKE => RoleAction::Revoke(whole_rights(reader)?),
         SET_LOGIN => RoleAction::SetLogin(flag(reader)?),
         GRANT_ROLE => RoleAction::GrantRole(reader.text()?),
         REVOKE_ROLE => RoleAction::RevokeRole(reader.text()?),
-        GRANT_PERMITS => RoleAction::GrantPermits(Wire::read(reader)?),
-        _ => RoleAction::RevokePermits(Wire::read(reader)?),
+        GRANT_WITH_PARTS => RoleAction::Grant(permits_with_parts(reader)?),
+        _ => RoleAction::Revoke(permits_with_parts(reader)?),
     };
     Ok(RoleChange { role, action })
 }
@@ -238,6 +238,18 @@ fn put_grants<'a>(out: &mut Vec<u8>, grants: impl ExactSizeIterator<Item = &'a G
 fn grant(reader: &mut Reader) -> Result<Grant> {
     let code = reader.u8()?;
     Ok(Grant { right: right(code, reader)?, scope: scope(reader)? })
+}
+
+fn whole_rights(reader: &mut Reader) -> Result<Vec<Permit>> {
+    Ok(list(reader, grant)?.into_iter().map(Permit::from).collect())
+}
+
+fn permits_with_parts(reader: &mut Reader) -> Result<Vec<Permit>> {
+    let permits = Vec::<Permit>::read(reader)?;
+    if !has_parts(&permits) {
+        return Err(reader.corrupt("expected a part of the schema right").into());
+    }
+    Ok(permits)
 }
 
 impl Wire for Permit {

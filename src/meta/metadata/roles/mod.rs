@@ -113,38 +113,23 @@ pub enum RoleAction {
     },
     /// Replaces or removes its password.
     SetPassword(Option<PasswordHash>),
-    /// Adds all of these grants, or none.
-    Grant(Vec<Grant>),
-    /// Removes all of these grants, or none.
-    Revoke(Vec<Grant>),
+    /// Adds all of these permits, or none.
+    Grant(Vec<Permit>),
+    /// Removes all of these permits, or none. Revoking a part of the schema right leaves the other parts.
+    Revoke(Vec<Permit>),
     /// Sets whether the role may log in, with a password or a certificate.
     SetLogin(bool),
     /// Makes the role a member of this one.
     GrantRole(String),
     /// Ends its membership in this role.
     RevokeRole(String),
-    /// As [`RoleAction::Grant`], with parts of the schema right.
-    GrantPermits(Vec<Permit>),
-    /// As [`RoleAction::Revoke`]. Revoking a part of the schema right leaves the other parts.
-    RevokePermits(Vec<Permit>),
 }
 
 impl RoleAction {
-    /// The action of the lowest level that grants `permits`.
-    pub fn granting(permits: Vec<Permit>) -> RoleAction {
-        as_grants(&permits).map_or(RoleAction::GrantPermits(permits), RoleAction::Grant)
-    }
-
-    /// The action of the lowest level that revokes `permits`.
-    pub fn revoking(permits: Vec<Permit>) -> RoleAction {
-        as_grants(&permits).map_or(RoleAction::RevokePermits(permits), RoleAction::Revoke)
-    }
-
     /// The permits that the action grants; `None` if it is not a grant.
-    pub fn granted(&self) -> Option<Vec<Permit>> {
+    pub fn granted(&self) -> Option<&[Permit]> {
         match self {
-            RoleAction::Grant(grants) => Some(as_permits(grants)),
-            RoleAction::GrantPermits(permits) => Some(permits.clone()),
+            RoleAction::Grant(permits) => Some(permits),
             _ => None,
         }
     }
@@ -157,6 +142,7 @@ impl RoleAction {
             {
                 Level::FOUR
             }
+            RoleAction::Grant(permits) | RoleAction::Revoke(permits) if has_parts(permits) => Level::THREE,
             RoleAction::Create { login: None, .. }
             | RoleAction::Drop { .. }
             | RoleAction::SetPassword(_)
@@ -165,19 +151,13 @@ impl RoleAction {
             RoleAction::Create { login: Some(_), .. }
             | RoleAction::SetLogin(_)
             | RoleAction::GrantRole(_)
-            | RoleAction::RevokeRole(_)
-            | RoleAction::GrantPermits(_)
-            | RoleAction::RevokePermits(_) => Level::THREE,
+            | RoleAction::RevokeRole(_) => Level::THREE,
         }
     }
 }
 
-fn as_grants(permits: &[Permit]) -> Option<Vec<Grant>> {
-    permits.iter().map(|permit| (!permit.is_part()).then(|| permit.whole())).collect()
-}
-
-fn as_permits(grants: &[Grant]) -> Vec<Permit> {
-    grants.iter().cloned().map(Permit::from).collect()
+fn has_parts(permits: &[Permit]) -> bool {
+    permits.iter().any(Permit::is_part)
 }
 
 impl Role {
@@ -372,14 +352,8 @@ impl RoleEditor<'_> {
             (RoleAction::Drop { .. }, Some(_)) => return Ok(self.drop_role(name)),
             (RoleAction::SetPassword(password), Some(role)) => Role { password: password.clone(), ..role.clone() },
             (RoleAction::SetLogin(login), Some(role)) => Role { login: Some(*login), ..role.clone() },
-            (RoleAction::Grant(grants), Some(role)) => {
-                self.roles.granted(self.schema, &subject, role, &as_permits(grants))?
-            }
-            (RoleAction::GrantPermits(permits), Some(role)) => {
-                self.roles.granted(self.schema, &subject, role, permits)?
-            }
-            (RoleAction::Revoke(grants), Some(role)) => revoked(&subject, role, &as_permits(grants))?,
-            (RoleAction::RevokePermits(permits), Some(role)) => revoked(&subject, role, permits)?,
+            (RoleAction::Grant(permits), Some(role)) => self.roles.granted(self.schema, &subject, role, permits)?,
+            (RoleAction::Revoke(permits), Some(role)) => revoked(&subject, role, permits)?,
             (RoleAction::GrantRole(granted), Some(role)) => self.roles.with_membership(name, role, granted)?,
             (RoleAction::RevokeRole(taken), Some(role)) => members::without_membership(name, role, taken)?,
         };

@@ -46,8 +46,8 @@ fn role_entry() -> impl Strategy<Value = Entry> {
             1 => create(role),
             2 => change(role, RoleAction::RevokeRole(other.into())),
             3..=5 => join(role, other),
-            6 => change(role, RoleAction::revoking(vec![Permit { permission, scope }])),
-            _ => change(role, RoleAction::granting(vec![Permit { permission, scope }])),
+            6 => change(role, RoleAction::Revoke(vec![Permit { permission, scope }])),
+            _ => change(role, RoleAction::Grant(vec![Permit { permission, scope }])),
         },
     )
 }
@@ -82,7 +82,7 @@ fn a_long_chain_inherits_and_a_drop_breaks_it_for_good() {
     let admin = Grant { right: Right::Admin, scope: Scope::Everything };
     let mut entries: Vec<Entry> = (0..130).map(|number| create(&name(number))).collect();
     entries.extend((1..130).map(|number| join(&name(number - 1), &name(number))));
-    entries.push(change("r129", RoleAction::Grant(vec![admin])));
+    entries.push(change("r129", RoleAction::Grant(vec![admin.into()])));
     let state = run(cluster(), &[Entry::ServiceRestored(entries)]);
     let is_admin =
         |state: &ClusterState, role: &str| state.roles().rights(role).unwrap().may(Right::Admin, Object::Cluster);
@@ -112,12 +112,12 @@ fn a_role_stays_the_same_until_it_is_dropped() {
 fn all_parts_are_the_schema_right_and_revoking_one_leaves_the_others() {
     let [_, keyspace, table, _] = scopes();
     let permit = |permission, scope: &Scope| vec![Permit { permission, scope: scope.clone() }];
-    let grant = |part, scope: &Scope| change("app", RoleAction::granting(permit(part, scope)));
+    let grant = |part, scope: &Scope| change("app", RoleAction::Grant(permit(part, scope)));
     let held =
         |state: &ClusterState| state.roles().get("app").unwrap().permits().map(|it| it.to_string()).collect::<Vec<_>>();
     let state = run(cluster(), &Permission::PARTS.map(|part| grant(part, &keyspace)));
     assert_eq!(held(&state), ["schema on keyspace ks"]);
-    let revoke = change("app", RoleAction::revoking(permit(Permission::Drop, &keyspace)));
+    let revoke = change("app", RoleAction::Revoke(permit(Permission::Drop, &keyspace)));
     let state = run(state, &[revoke.clone(), grant(Permission::Drop, &table)]);
     assert_eq!(held(&state), ["create on keyspace ks", "alter on keyspace ks", "drop on table ks.a"]);
     let may = |table| state.roles().rights("app").unwrap().may(Right::Schema, Object::Table("ks", table));

@@ -56,7 +56,8 @@ fn nothing_is_created_without_the_grants() {
         right: Right::Restore,
         scope: Scope::Bucket(BucketPath::new("", "backups", &number.to_string())),
     };
-    let state = run(at_level(Level::FOUR), &[change("app", RoleAction::Grant((0..9_998).map(on_bucket).collect()))]);
+    let permits = (0..9_998).map(on_bucket).map(Permit::from).collect();
+    let state = run(at_level(Level::FOUR), &[change("app", RoleAction::Grant(permits))]);
 
     for (role, reason) in [("app", Reason::TooMany), ("dropped", Reason::UnknownRole)] {
         assert_eq!(without_effect(&state, &by(role, create_keyspace("own", &[]))), Err(reason));

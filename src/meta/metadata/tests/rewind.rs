@@ -75,7 +75,7 @@ fn one_entry_swaps_all_tables_and_keeps_their_grants_quotas_and_indexes() {
     let grant = Grant { right: Right::Read, scope: Scope::Table("ks".into(), "a".into()) };
     let quota = Quota { rate: NonZeroU32::new(5), concurrency: None };
     let quota = Entry::Limits(LimitChange::SetQuota(Subject::Table("ks".into(), "a".into()), quota));
-    let before = run(cluster(), &[change("app", RoleAction::Grant(vec![grant])), quota, index()]);
+    let before = run(cluster(), &[change("app", RoleAction::Grant(vec![grant.into()])), quota, index()]);
     let entry = begin(rewind(&before, ID, &["a", "b"]));
     let loading = run(before.clone(), std::slice::from_ref(&entry));
     assert_eq!(

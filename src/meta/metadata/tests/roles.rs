@@ -12,7 +12,7 @@ pub(super) fn create(role: &str) -> Entry {
 }
 
 fn grant(right: Right, scope: Scope) -> Entry {
-    change("app", RoleAction::Grant(vec![Grant { right, scope }]))
+    change("app", RoleAction::Grant(vec![Grant { right, scope }.into()]))
 }
 
 fn table(name: &str) -> Scope {
@@ -120,7 +120,7 @@ fn b094_bucket_paths_are_compared_by_segments() {
 #[test]
 fn wrong_changes_are_refused_whole() {
     let state = start();
-    let read = |scope| Grant { right: Right::Read, scope };
+    let read = |scope| Permit::from(Grant { right: Right::Read, scope });
     for (entry, reason) in [
         (create("app"), Reason::Exists),
         (create("a:b"), Reason::BadName),

@@ -53,10 +53,9 @@ fn a_grant_that_would_give_more_than_in_cassandra_is_refused() {
 fn rights_are_listed_as_permissions() {
     let mut world = World::with_schema("CREATE TABLE t (k int PRIMARY KEY)");
     let granted = ["GRANT SELECT ON KEYSPACE ks TO r", "GRANT ALTER, DROP ON t TO r"].map(|text| grants(text).unwrap());
-    for action in [
-        RoleAction::Create { password: None, if_not_exists: false, login: None },
-        RoleAction::granting(granted.concat()),
-    ] {
+    for action in
+        [RoleAction::Create { password: None, if_not_exists: false, login: None }, RoleAction::Grant(granted.concat())]
+    {
         world.apply(&Entry::Role(RoleChange { role: "r".into(), action })).unwrap();
     }
     let list = |text: &str| {
@@ -85,7 +84,7 @@ fn system_auth_shows_memberships_logins_and_parts() {
         ("ann", create(true)),
         ("team", create(false)),
         ("ann", RoleAction::GrantRole("team".into())),
-        ("team", RoleAction::granting(grants("GRANT CREATE, ALTER ON KEYSPACE ks TO team").unwrap())),
+        ("team", RoleAction::Grant(grants("GRANT CREATE, ALTER ON KEYSPACE ks TO team").unwrap())),
     ] {
         world.apply(&Entry::Role(RoleChange { role: role.into(), action })).unwrap();
     }

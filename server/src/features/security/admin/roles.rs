@@ -126,13 +126,11 @@ impl RoleAdmin {
     }
 
     pub(crate) async fn grant_rights(&self, call: &Call, request: v1::RightsRequest) -> Changed {
-        self.change_permits(call, &request.role, RoleAction::granting, permits(permits_of_grants(request.grants))?)
-            .await
+        self.change_permits(call, &request.role, RoleAction::Grant, permits(permits_of_grants(request.grants))?).await
     }
 
     pub(crate) async fn revoke_rights(&self, call: &Call, request: v1::RightsRequest) -> Changed {
-        self.change_permits(call, &request.role, RoleAction::revoking, permits(permits_of_grants(request.grants))?)
-            .await
+        self.change_permits(call, &request.role, RoleAction::Revoke, permits(permits_of_grants(request.grants))?).await
     }
 
     /// Grants or revokes `permits`.
@@ -176,12 +174,12 @@ impl RoleAdmin {
             Change::Grant(list) => {
                 let permits = permits(list)?;
                 call.about(format_args!("role {role}: gets {}", listed(&permits)));
-                RoleAction::granting(permits)
+                RoleAction::Grant(permits)
             }
             Change::Revoke(list) => {
                 let permits = permits(list)?;
                 call.about(format_args!("role {role}: loses {}", listed(&permits)));
-                RoleAction::revoking(permits)
+                RoleAction::Revoke(permits)
             }
         };
         self.change_role(call, role, action).await
