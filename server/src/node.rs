@@ -288,7 +288,7 @@ impl Node {
         let shared = Arc::new(Shared {
             identity,
             cluster: ArcSwap::new(state),
-            peers: Arc::new(Peers::with_transport(identity.node, net).with_addresses(handler.addresses().clone())),
+            peers: Arc::new(Peers::new(identity.node, net).with_addresses(handler.addresses().clone())),
             replica: start_replica(store, completions, &settings, &replication, &timekeeper)?,
             replication,
             naming,

@@ -13,7 +13,7 @@ impl Proxies {
     /// Proxies between nodes at these places.
     pub async fn between(places: &[Place]) -> Proxies {
         let nodes: Vec<_> = (1_u32..).zip(places).map(|(id, place)| (id.to_string(), place.peer)).collect();
-        Proxies(Wan::start(&nodes, Duration::ZERO).unwrap())
+        Proxies(Wan::start(&nodes, Duration::ZERO, false).unwrap())
     }
 
     /// The variable by which a node finds its proxies.

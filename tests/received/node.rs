@@ -415,7 +415,7 @@ impl Node {
             }
             3 => run.exchange.saved(&std::mem::take(&mut run.keeping.1), instant),
             4 => {
-                if let Some((_, purged)) = run.exchange.purgeable(instant).first() {
+                if let Some((_, purged)) = run.exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), instant).first() {
                     self.disk.manifest.purged = *purged;
                 }
             }

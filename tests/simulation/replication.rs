@@ -93,8 +93,7 @@ impl Node {
         if !held.is_empty() {
             sim.backdating.held_at_us = sim.now_us;
         }
-        let purgeable =
-            process.exchange.purgeable_except(&held, &process.store.purge_rules().keyspaces_with_proposals(), now);
+        let purgeable = process.exchange.purgeable(&held, &process.store.purge_rules().keyspaces_with_proposals(), now);
         let changes: Vec<_> = purgeable.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
         if process.store.purge_rules().raise_purged_through(&changes).is_ok() {
             for (slice, stamp) in purgeable {

@@ -1,6 +1,6 @@
 //! The only replica of a keyspace, without threads: a store, and the calls that the server makes to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -95,7 +95,8 @@ impl Replica {
         store.replication_state().save_reconciled(&reconciled).unwrap();
         exchange.saved(&reconciled, now);
         store.replication_log().held_everywhere(BTreeMap::new()).unwrap();
-        *raising = exchange.purgeable(now).into_iter().map(|((keyspace, vnode), to)| (keyspace, vnode, to)).collect();
+        let raised = exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), now);
+        *raising = raised.into_iter().map(|((keyspace, vnode), to)| (keyspace, vnode, to)).collect();
     }
 }
 

@@ -443,7 +443,7 @@ async fn start_links(
 
     let nodes: Vec<_> = places.iter().map(|place| (place.region.clone(), place.peer_address())).collect();
     let round_trip = Duration::from_millis(regions.as_ref().map_or(0, |regions| regions.wan_rtt_ms));
-    let wan = Wan::start_with(&nodes, round_trip, is_complete);
+    let wan = Wan::start(&nodes, round_trip, is_complete);
     let wan = Arc::new(wan.map_err(io_error("start the proxies of", directory))?);
     let links = Some(Links { wan: wan.clone(), has_regions: regions.is_some(), is_complete });
 

@@ -105,16 +105,8 @@ struct Chunk {
 
 impl Wan {
     /// Starts the proxies for nodes that are given by region and peer address.
-    pub fn start(nodes: &[(String, SocketAddr)], round_trip: Duration) -> io::Result<Wan> {
-        Wan::start_with(nodes, round_trip, false)
-    }
-
-    /// Like `start`. With `within_regions`, also starts proxies without a delay between the nodes of each region.
-    pub(super) fn start_with(
-        nodes: &[(String, SocketAddr)],
-        round_trip: Duration,
-        within_regions: bool,
-    ) -> io::Result<Wan> {
+    /// With `within_regions`, also starts proxies without a delay between the nodes of each region.
+    pub fn start(nodes: &[(String, SocketAddr)], round_trip: Duration, within_regions: bool) -> io::Result<Wan> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let handle = runtime.handle().clone();
         let _entered = handle.enter();

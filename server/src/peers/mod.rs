@@ -89,13 +89,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Creates an instance that knows no peers yet.
-    pub fn new(own: NodeId) -> Peers {
-        Peers::with_transport(own, Transport::default())
-    }
-
-    /// As [`Peers::new`], with links that use `transport`.
-    pub(crate) fn with_transport(own: NodeId, transport: Transport) -> Peers {
+    /// Creates an instance that knows no peers yet. Its links use `transport`.
+    pub(crate) fn new(own: NodeId, transport: Transport) -> Peers {
         Peers {
             transport,
             own,

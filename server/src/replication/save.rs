@@ -44,7 +44,7 @@ impl Replication {
 
         self.release_log();
         let with_proposals = self.store.purge_rules().keyspaces_with_proposals();
-        self.exchange.lock().purgeable_except(held, &with_proposals, now)
+        self.exchange.lock().purgeable(held, &with_proposals, now)
     }
 
     /// Saves the highest timestamp that each other node has reported, for its handshake when it starts again.

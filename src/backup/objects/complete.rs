@@ -100,16 +100,7 @@ impl Chain {
 }
 
 /// Checks that the nodes that are `present`, each with a part and a complete chain of log chunks, form a quorum for
-/// every vnode of `keyspaces`.
-pub fn check<'a>(
-    state: &ClusterState,
-    keyspaces: impl Iterator<Item = &'a Keyspace>,
-    present: &BTreeMap<NodeId, Chain>,
-) -> Result<(), Incomplete> {
-    check_regions(state, keyspaces, present, &Coverage::default(), &RequiredRegions::default())
-}
-
-/// The same as [`check`], but only in the `required` regions, and counting only the copies that `coverage` confirms.
+/// every vnode of `keyspaces` in the `required` regions. Only the copies that `coverage` confirms count.
 pub fn check_regions<'a>(
     state: &ClusterState,
     keyspaces: impl Iterator<Item = &'a Keyspace>,

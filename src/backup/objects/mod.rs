@@ -42,7 +42,7 @@ mod tests;
 mod thinning;
 pub mod writer;
 
-pub use complete::{Chain, Incomplete, check, check_regions};
+pub use complete::{Chain, Incomplete, check_regions};
 pub use coverage::{Coverage, Holding, has_moved};
 pub use followed::{FollowedBackup, LogCursor, ReachCache, restorable};
 pub use formats::deletion_list::{DeletionList, Hold, Lease};

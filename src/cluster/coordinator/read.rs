@@ -507,7 +507,7 @@ impl ReadOp {
         }
 
         let purgeable = self.repair_below.map(|below| Unseen { below: Some(below), ..self.unseen });
-        match read_repair::merge_sparing(&self.command, &self.pages, purgeable) {
+        match read_repair::merge(&self.command, &self.pages, purgeable) {
             Ok(merged) => {
                 if self.durability == Durability::Periodic && merged.lacking() != 0 {
                     let asked = self.owe_sync | self.secured;

@@ -50,17 +50,10 @@ pub struct Difference {
 }
 
 /// Merges the pages that answer `command`. The error is a replica whose page is malformed.
-pub fn merge(command: &ReadCommand, pages: &[(usize, Page)]) -> Result<Merged, usize> {
-    merge_sparing(command, pages, None)
-}
-
-/// Like `merge`, but a replica is sent a `purgeable` tombstone only if it has data under it. Otherwise replicas that
-/// purge at different times would pass the tombstones of a busy partition back and forth forever.
-pub(super) fn merge_sparing(
-    command: &ReadCommand,
-    pages: &[(usize, Page)],
-    purgeable: Option<Unseen>,
-) -> Result<Merged, usize> {
+///
+/// A replica is sent a `purgeable` tombstone only if it has data under it. Otherwise replicas that purge at different
+/// times would pass the tombstones of a busy partition back and forth forever.
+pub fn merge(command: &ReadCommand, pages: &[(usize, Page)], purgeable: Option<Unseen>) -> Result<Merged, usize> {
     let direction = command.direction;
     let end = shortest(pages, direction);
     let mut answers = Vec::with_capacity(pages.len());

@@ -241,7 +241,7 @@ mod tests {
         }
         own.on_report(NODES[1], peer.report_for(NODES[0]), Instant(0));
         own.saved(&own.raised(), Instant(0));
-        own.purgeable(Instant(0));
+        own.purgeable(&BTreeSet::new(), &BTreeSet::new(), Instant(0));
         assert_eq!(own.purged(SLICE), Stamp(through));
     }
 

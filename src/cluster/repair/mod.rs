@@ -245,7 +245,7 @@ impl Copying {
         let node = |at: usize| at.checked_sub(1).map_or(self.own, |source| self.sources.nodes[source]);
 
         let command = self.command(*table);
-        let mut merged = read_repair::merge(&command, &pages).map_err(|at| Obstacle::Page(node(at)))?;
+        let mut merged = read_repair::merge(&command, &pages, None).map_err(|at| Obstacle::Page(node(at)))?;
 
         // A merge adopts no mutation IDs, so catch-up still delivers the winner of a real tie.
         if self.purpose == Purpose::Merge {

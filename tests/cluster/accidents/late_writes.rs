@@ -72,7 +72,7 @@ async fn interrupted_claims_are_not_mixed_with_old_rows() {
     let bucket = Bucket::serve().await;
     let mut cluster = Cluster::prepare(1, Settings { vnodes: 8, ..bucket.settings() });
     let nodes: Vec<_> = cluster.places().iter().map(|place| (place.peer.to_string(), place.peer)).collect();
-    let wan = Wan::start(&nodes, Duration::from_millis(100)).unwrap();
+    let wan = Wan::start(&nodes, Duration::from_millis(100), false).unwrap();
     for id in cluster.ids() {
         let (name, routes) = wan.routes(id);
         cluster.node_mut(id).set_variable(&name, &routes);

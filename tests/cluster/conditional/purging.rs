@@ -75,7 +75,7 @@ async fn interrupted_deletions_do_not_come_back() {
     let storage = fast().storage + "log_kept_mib = 0\n";
     let mut cluster = Cluster::prepare(1, Settings { vnodes: 8, replication, storage, ..fast() });
     let nodes: Vec<_> = cluster.places().iter().map(|place| (place.peer.to_string(), place.peer)).collect();
-    let wan = Wan::start(&nodes, Duration::from_millis(100)).unwrap();
+    let wan = Wan::start(&nodes, Duration::from_millis(100), false).unwrap();
     for id in cluster.ids() {
         let (name, routes) = wan.routes(id);
         cluster.node_mut(id).set_variable(&name, &routes);

@@ -14,7 +14,7 @@ use crate::wait::PATIENCE;
 async fn connect(round_trip: Duration) -> (Wan, TcpStream, TcpStream) {
     let (us, eu) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let nodes = [("us".to_owned(), us.local_addr().unwrap()), ("eu".to_owned(), eu.local_addr().unwrap())];
-    let wan = Wan::start(&nodes, round_trip).unwrap();
+    let wan = Wan::start(&nodes, round_trip, false).unwrap();
     let dialler = TcpStream::connect(wan.routes(1).1.split_once('=').unwrap().1).await.unwrap();
     (wan, dialler, eu.accept().await.unwrap().0)
 }

@@ -51,7 +51,7 @@ impl Regions {
     /// Nodes in any places, not yet started: adjust them, then call `cluster.begin()`.
     pub fn prepare(places: Vec<Place>, round_trip: Duration, settings: Settings) -> Regions {
         let nodes: Vec<_> = places.iter().map(|place| (place.region(&settings).to_owned(), place.peer)).collect();
-        let wan = Wan::start(&nodes, round_trip).unwrap();
+        let wan = Wan::start(&nodes, round_trip, false).unwrap();
         let mut cluster = Cluster::prepare_at(places, settings);
         for id in cluster.ids() {
             let (name, routes) = wan.routes(id);

@@ -72,7 +72,8 @@ async fn fill(cluster: &Cluster, client: &Client, blobs: i64) {
 async fn start_us(bucket: &Bucket) -> (Cluster, Wan, Vec<Place>) {
     let (mut us, settings) = (Regions::places(), super::backups::settings(bucket));
     let nodes: Vec<_> = us.iter().map(|place| (place.region(&settings).to_owned(), place.peer)).collect();
-    let (wan, eu) = (Wan::start(&nodes, Duration::from_millis(20)).unwrap(), us.split_off(US.len()));
+    let wan = Wan::start(&nodes, Duration::from_millis(20), false).unwrap();
+    let eu = us.split_off(US.len());
     let mut cluster = Cluster::prepare_at(us, settings);
     for id in US {
         let (name, routes) = wan.routes(id);

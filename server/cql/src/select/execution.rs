@@ -23,7 +23,7 @@ const SERIAL_IN: &str = "each partition is a separate serial read; together they
 pub enum Step {
     /// Run this read, and pass its page to [`Execution::resume`].
     Read(ReadRequest, Box<Execution>),
-    /// Run these reads concurrently, and pass their pages to [`Execution::resume_scan`].
+    /// Run these reads concurrently, and pass their pages to [`Execution::resume`].
     Scan(Vec<ReadRequest>, Box<Execution>),
     /// The page is complete.
     Done(Rows),
@@ -167,7 +167,7 @@ impl Execution {
     }
 
     /// Builds the complete page from the result of the read and its separate plain rows. If it returns `None`, the
-    /// caller must call [`Execution::resume_with`].
+    /// caller must call [`Execution::resume`].
     pub fn finish_with(&mut self, read: &ResultPage, rows: &PlainRows) -> Result<Option<EncodedRows>> {
         if !self.page.takes_plain_rows(&self.select) {
             return Ok(None);
@@ -176,19 +176,9 @@ impl Execution {
         self.page.finish_with(&self.select, &self.options, rows, are_last)
     }
 
-    /// Continues with the result of the read.
-    pub fn resume(self: Box<Self>, read: ResultPage) -> Result<Step> {
-        self.resume_scan(read, Vec::new())
-    }
-
-    /// Continues with the results of the reads, in their order. `further` ends before the first read that failed, which
-    /// is repeated if the page needs it.
-    pub fn resume_scan(self: Box<Self>, first: ResultPage, further: Vec<ResultPage>) -> Result<Step> {
-        self.resume_with(first, None, further)
-    }
-
-    /// As `resume_scan`, but the rows of the first read may be passed separately in `plain`.
-    pub fn resume_with(
+    /// Continues with the results of the reads, in their order. The rows of the first may be passed separately in
+    /// `plain`. `further` ends before the first read that failed, which is repeated if the page needs it.
+    pub fn resume(
         mut self: Box<Self>,
         first: ResultPage,
         mut plain: Option<&PlainRows>,

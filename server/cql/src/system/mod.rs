@@ -65,17 +65,13 @@ impl SystemTable {
 
     /// All rows in any order, each with one value for each column of [`SystemTable::table`].
     pub fn rows(&self, facts: &Facts<'_>) -> Result<Vec<Vec<Option<Bytes>>>> {
-        Ok(self.parts(facts)?.iter().map(|part| (part.rows)()).collect::<Result<Vec<_>>>()?.concat())
+        let parts = self.parts(facts, &BTreeSet::new)?;
+        Ok(parts.iter().map(|part| (part.rows)()).collect::<Result<Vec<_>>>()?.concat())
     }
 
     /// Its rows, in parts that are computed on demand: one for each keyspace, table, type, role or node.
-    pub fn parts<'a>(&'a self, facts: &'a Facts<'a>) -> Result<Vec<Part<'a>>> {
-        self.parts_with_indexes(facts, &BTreeSet::new)
-    }
-
-    /// As `parts`, on a node that stores indexes and views. `built` returns the table and the name of each complete
-    /// one.
-    pub fn parts_with_indexes<'a>(
+    /// `built` returns the table and the name of each index and view that is complete on this node.
+    pub fn parts<'a>(
         &'a self,
         facts: &'a Facts<'a>,
         built: &dyn Fn() -> BTreeSet<(TableId, String)>,

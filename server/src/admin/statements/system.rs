@@ -140,7 +140,7 @@ impl SystemTables {
             let built = || indexes::built(tables.cluster.shared.replica.store());
             let parts = match &builds {
                 Some(builds) => builds.parts(table, &facts)?,
-                None => table.parts_with_indexes(&facts, &built)?,
+                None => table.parts(&facts, &built)?,
             };
             let mut rows = select.run_on_parts(&parts, &options)?;
             rows.warnings.extend(warnings);

@@ -212,7 +212,7 @@ fn resume(
                 execution.hurry();
             }
             // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
-            (Action::from(execution.resume_with(page, plain, further)?), timeout.unwrap_or(limits.timeout_max))
+            (Action::from(execution.resume(page, plain, further)?), timeout.unwrap_or(limits.timeout_max))
         }
         Waiting::Modify(execution) => (Action::from(execution.resume(page)?), per_step),
     };

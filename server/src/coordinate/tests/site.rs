@@ -30,6 +30,7 @@ use uuid::Uuid;
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::{Admission, Lane, LaneHandle, Limits, Naming, Reply, Shared};
 use crate::net::remote::Remote;
+use crate::net::transport::Transport;
 use crate::peers::{Link, PeerEvents, PeerService, Peers, ReplyQueue, run_link};
 use crate::replica::Replica;
 use crate::replication::{HeardClocks, Replication};
@@ -306,7 +307,7 @@ fn shared(state: ClusterState, completions: crate::replica::Completions, clock_b
         counters: Default::default(),
         identity: identity(&state),
         cluster: ArcSwap::from_pointee(state),
-        peers: Arc::new(Peers::new(OWN)),
+        peers: Arc::new(Peers::new(OWN, Transport::default())),
         replica: Arc::new(
             Replica::start(store, vec![completions], compaction, scrub, replication.clone(), TrustedClock::default())
                 .unwrap(),

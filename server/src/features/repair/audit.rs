@@ -92,13 +92,9 @@ impl Auditor {
         self.wan.set(wan_bytes_per_s);
     }
 
-    /// Runs one audit. Every failure is part of the outcome, and the future may be dropped at any point.
-    pub(crate) async fn audit(&self, task: AuditTask) -> AuditOutcome {
-        self.audit_naming(task, 0).await
-    }
-
-    /// Like `audit`, and also describes the first `names` differing partitions.
-    pub(crate) async fn audit_naming(&self, task: AuditTask, names: usize) -> AuditOutcome {
+    /// Runs one audit, and describes the first `names` differing partitions. Every failure is part of the outcome, and
+    /// the future may be dropped at any point.
+    pub(crate) async fn audit(&self, task: AuditTask, names: usize) -> AuditOutcome {
         self.finish(self.run(task, |audit| audit.naming(names)).await).await
     }
 

@@ -59,7 +59,7 @@ proptest! {
                 (at, replicas[at].read(&ReadCommand { limit_rows, limit_bytes, ..command.clone() }))
             })
             .collect();
-        let merged = merge(&command, &pages).unwrap();
+        let merged = merge(&command, &pages, None).unwrap();
         for (_, page) in &pages {
             prop_assert!(merged.end.compare(&page.end, direction).is_le(), "further than a page reaches");
         }
@@ -101,7 +101,7 @@ proptest! {
         }
         page.entries = Bytes::from(entries);
         let readable = decode(&page, &command).is_ok();
-        match merge(&command, &[(4, other.read(&command)), (9, page)]) {
+        match merge(&command, &[(4, other.read(&command)), (9, page)], None) {
             Ok(_) => prop_assert!(readable),
             Err(broken) => prop_assert_eq!((broken, readable), (9, false)),
         }
@@ -152,7 +152,7 @@ fn a_replica_that_has_everything_lacks_nothing() {
     let mut stale = Replica::default();
     stale.apply(&rows(0, [(0, value("a", 1))]));
     let pages = [(3, stale.read(&whole_table())), (5, full.read(&whole_table()))];
-    let merged = merge(&whole_table(), &pages).unwrap();
+    let merged = merge(&whole_table(), &pages, None).unwrap();
     let [difference] = &merged.differences[..] else { panic!("{:?}", merged.differences) };
     assert_eq!((difference.replica, &difference.mutations[..]), (3, &[rows(0, [(1, value("b", 1))])][..]));
 }

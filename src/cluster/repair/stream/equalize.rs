@@ -337,7 +337,8 @@ impl Walk {
 
         let pages: Vec<_> = round.into_pages().into_iter().enumerate().collect();
         let command = self.command(context);
-        let mut merged = read_repair::merge(&command, &pages).map_err(|at| invalid(context.ready.sources[at].0))?;
+        let mut merged =
+            read_repair::merge(&command, &pages, None).map_err(|at| invalid(context.ready.sources[at].0))?;
 
         let is_audited = !command.table.is_internal();
         let kind = RecordKind::Nameless { composer: context.local.node, known_through: context.ready.known_through };

@@ -278,8 +278,9 @@ fn purging_waits_for_a_comparison_after_a_move_has_returned_from_joint() {
     let pending = advance(&joint, Phase::Pending);
     old.follow(&pending);
     old.exchange.saved(&old.exchange.raised(), NOW);
-    assert_eq!((old.exchange.reconciled(SLICE), old.exchange.purgeable(NOW)), (Stamp(100), vec![]));
+    assert_eq!(old.exchange.reconciled(SLICE), Stamp(100));
+    assert!(old.exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), NOW).is_empty());
     let vnodes = [(SLICE.1, pending.ring().placement(SLICE.1))].into();
     old.follow(&next(&pending, Entry::Compared { keyspace: SLICE.0, vnodes }));
-    assert_eq!(old.exchange.purgeable(NOW), [(SLICE, Stamp(100))]);
+    assert_eq!(old.exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), NOW), [(SLICE, Stamp(100))]);
 }

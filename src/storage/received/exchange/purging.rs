@@ -23,13 +23,9 @@ pub(super) struct NextPurged {
 impl Exchange {
     /// Raises the purge watermarks that are due, and returns them. From this call on, older mutations are not applied
     /// ([`Exchange::arrival`]). The caller makes the watermarks durable, and may then purge by them.
-    pub fn purgeable(&mut self, now: Instant) -> Vec<(Slice, Stamp)> {
-        self.purgeable_except(&BTreeSet::new(), &BTreeSet::new(), now)
-    }
-
-    /// Like `purgeable`, but the `held` keyspaces wait for a later call, and the keyspaces `with_proposals` wait for
-    /// late commits.
-    pub fn purgeable_except(
+    ///
+    /// The `held` keyspaces wait for a later call, and the keyspaces `with_proposals` wait for late commits.
+    pub fn purgeable(
         &mut self,
         held: &BTreeSet<KeyspaceId>,
         with_proposals: &BTreeSet<KeyspaceId>,

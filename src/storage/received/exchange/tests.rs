@@ -201,12 +201,12 @@ fn deletions_may_go_ten_minutes_after_the_manifest_knows() {
     exchange.saved(&raised, START);
     assert!(exchange.raised().is_empty());
     let ripe = START.plus_us(PURGE_AFTER_US);
-    assert!(exchange.purgeable(Instant(ripe.0 - 1)).is_empty());
+    assert!(exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), Instant(ripe.0 - 1)).is_empty());
     exchange.pin(SLICE);
-    assert!(exchange.purgeable(ripe).is_empty());
+    assert!(exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), ripe).is_empty());
     exchange.unpin(SLICE);
-    assert_eq!(exchange.purgeable(ripe), [(SLICE, Stamp(500))]);
-    assert!(exchange.purgeable(ripe).is_empty());
+    assert_eq!(exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), ripe), [(SLICE, Stamp(500))]);
+    assert!(exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), ripe).is_empty());
     assert_eq!(exchange.arrival(SLICE, name(1, 1, 1), Stamp(500)), Arrival::Purged);
     exchange.own_changed(SLICE, &set(&[(1, 1, 1)]), START);
     assert_eq!(exchange.arrival(SLICE, name(1, 1, 1), Stamp(500)), Arrival::Received);
@@ -221,7 +221,7 @@ fn a_keyspace_with_proposals_purges_only_once_all_replicas_have_the_late_commits
         exchange_reports(all);
         let (raised, now) = (all[0].raised(), START.plus_us(number * PURGE_AFTER_US));
         all[0].saved(&raised, now);
-        all[0].purgeable_except(&BTreeSet::new(), &BTreeSet::from([SLICE.0]), now)
+        all[0].purgeable(&BTreeSet::new(), &BTreeSet::from([SLICE.0]), now)
     };
     assert!(step(&mut all, 1).is_empty());
 
@@ -513,7 +513,7 @@ fn save_at(all: &mut [Exchange], closed: i64, now: i64) -> (u64, Stamp) {
     let exchange = &mut all[0];
     exchange.raise_stable(Stamp(now));
     exchange.saved(&exchange.raised(), START);
-    exchange.purgeable(START.plus_us(PURGE_AFTER_US));
+    exchange.purgeable(&BTreeSet::new(), &BTreeSet::new(), START.plus_us(PURGE_AFTER_US));
     (exchange.slices[&SLICE].own.watermarks().of(NodeId(1)), exchange.purged(SLICE))
 }
 
@@ -583,7 +583,7 @@ fn purging_waits_until_late_commits_are_stable() {
         let exchange = &mut all[0];
         exchange.raise_stable(Stamp(step * period));
         exchange.saved(&exchange.raised(), START);
-        exchange.purgeable_except(&BTreeSet::new(), &with_proposals, START.plus_us(PURGE_AFTER_US));
+        exchange.purgeable(&BTreeSet::new(), &with_proposals, START.plus_us(PURGE_AFTER_US));
         assert_eq!(exchange.purged(SLICE), Stamp(purged), "step {step}");
     }
 }

@@ -131,7 +131,7 @@ impl Bench {
                     self.node.encoded_pages += 1;
                     return Ok(decoded(encoded));
                 }
-                step = execution.resume_with(page, rows.as_ref(), Vec::new())?;
+                step = execution.resume(page, rows.as_ref(), Vec::new())?;
                 continue;
             }
             let pages = reads.into_iter().map(|read| match (execution.serial_level(), execution.source()) {
@@ -140,7 +140,7 @@ impl Bench {
                 (None, None) => self.node.search(read, execution.filter()),
             });
             let mut pages = pages.collect::<Result<Vec<_>>>()?;
-            step = execution.resume_scan(pages.remove(0), pages)?;
+            step = execution.resume(pages.remove(0), None, pages)?;
         }
     }
 }

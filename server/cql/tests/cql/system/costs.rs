@@ -1,6 +1,7 @@
 //! A query on a system table computes only the rows that its page needs.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use trefoil_cql::Result;
@@ -43,7 +44,7 @@ fn query(world: &World, text: &str, mut options: Options) -> Result<(Vec<String>
     let (mut rows, mut most) = (Vec::new(), 0);
     loop {
         COMPUTED.set(0);
-        let page = select.run_on_parts(&select.system_table().unwrap().parts(&facts)?, &options)?;
+        let page = select.run_on_parts(&select.system_table().unwrap().parts(&facts, &BTreeSet::new)?, &options)?;
         rows.extend(lines(&page));
         (most, options.paging_state) = (most.max(COMPUTED.get()), page.paging_state);
         if options.paging_state.is_none() {

@@ -34,7 +34,7 @@ fn each_node_has_its_own_state_of_the_visible_views() {
     };
 
     for (table, view) in [("built_views", "done"), ("view_builds_in_progress", "pending")] {
-        let parts = system::table("system", table).unwrap().parts_with_indexes(&facts, &built).unwrap();
+        let parts = system::table("system", table).unwrap().parts(&facts, &built).unwrap();
         assert_eq!(column(&parts, 1), [view]);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_backup::objects::{Chain, Index, Intent, Scope, check};
+use trefoil_backup::objects::{Chain, Coverage, Index, Intent, RequiredRegions, Scope, check_regions};
 use trefoil_meta::metadata::ClusterState;
 use trefoil_model::{NodeId, Stamp};
 
@@ -49,7 +49,9 @@ impl BackupContext {
         }
 
         let present = alive.iter().map(|node| (*node, Chain { chunks: 0 })).collect();
-        down.is_subset(&self.long_down()) && check(state, Scope::All.keyspaces(state), &present).is_ok()
+        let keyspaces = Scope::All.keyspaces(state);
+        down.is_subset(&self.long_down())
+            && check_regions(state, keyspaces, &present, &Coverage::default(), &RequiredRegions::default()).is_ok()
     }
 
     /// The nodes that have been down for a whole interval between checkpoints.

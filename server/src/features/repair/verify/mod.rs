@@ -101,7 +101,7 @@ impl Verifier {
         }
 
         let task = AuditTask { heal: true, ..dry_run(keyspace, &tables, batch.to_vec()) };
-        let findings = self.auditor.audit(task).await.findings.into_iter().filter(|finding| !finding.is_proven());
+        let findings = self.auditor.audit(task, 0).await.findings.into_iter().filter(|finding| !finding.is_proven());
         findings.map(|finding| (finding.vnode, finding.unproven)).collect_map()
     }
 }
@@ -129,7 +129,7 @@ fn dry_run(keyspace: &Keyspace, tables: &[Arc<Table>], vnodes: Vec<Vnode>) -> Au
 impl Verified {
     async fn compare(&self, batch: Vec<Vnode>) -> Vec<Found> {
         let task = dry_run(&self.keyspace, std::slice::from_ref(&self.table), batch);
-        let outcome = self.verifier.auditor.audit_naming(task, NAMED_MAX).await;
+        let outcome = self.verifier.auditor.audit(task, NAMED_MAX).await;
 
         let mut named: BTreeMap<Vnode, Vec<NamedPartition>> = BTreeMap::new();
         for partition in outcome.named {
