@@ -214,7 +214,8 @@ fn a_piece_with_zstd_is_kept_with_and_without_a_checkpoint() {
 fn a_piece_with_a_checkpoint_of_batches_is_kept_and_its_damage_is_detected() {
     let clustering = ClusteringKey::from_bytes(Bytes::from_static(&[0x38])).expect("a key");
     let entry = BatchEntry { table: TABLE, clustering, stamp: after(1), value: Bytes::from_static(b"parts") };
-    let (checkpoint, key) = (BatchCheckpoint { valid_from: after(7), entries: vec![entry] }, chunk().head.key());
+    let checkpoint = BatchCheckpoint { valid_from: after(7), entries: vec![entry] };
+    let key = chunk().head.key();
     let bytes = kept("v3/backup-piece-3", &[]);
     let found = LogChunk::decode(&key, &bytes).expect("a piece");
     assert_eq!((&found.head, records(&found)), (&chunk().head, records(&chunk())));

@@ -48,7 +48,8 @@ impl Sim {
         let Some(Altering { timely, .. }) = self.altering else { return };
         let latest = self.metadata.latest();
         let known = latest.schema().table(self.shape.schema.tables[table].id).unwrap().clone();
-        let (keyspace, options) = (latest.schema().keyspace(known.keyspace).unwrap().name.clone(), &known.options);
+        let keyspace = latest.schema().keyspace(known.keyspace).unwrap().name.clone();
+        let options = &known.options;
         let mut set = OptionChanges::default();
         if table == timely {
             let is_by_timestamp = options.purge_by == PurgeBy::Timestamp;

@@ -196,7 +196,8 @@ impl Sim {
         self.oracle.withdrawn.remove(&(node, slice));
         self.oracle.entered.remove(&(node, slice));
         let named = self.oracle.names.range((slice, Stamp(i64::MIN))..=(slice, Stamp(i64::MAX)));
-        let (mut held, mut lacking) = (reported.set().clone(), None);
+        let mut held = reported.set().clone();
+        let mut lacking = None;
         for (stamp, name) in named.flat_map(|((_, stamp), names)| names.iter().map(move |name| (*stamp, *name))) {
             let is_elsewhere = replicas.iter().any(|other| self.oracle.held(*other, slice, name));
             if is_elsewhere && name.incarnation < reported.watermarks().of(name.origin) {

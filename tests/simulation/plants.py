@@ -112,9 +112,9 @@ PLANTS = [
         "let base = known.map_or(0, |known| if crate::planted(14) { self.number - 1 } else { known.acked });")]),
     (15, "the clock's ceiling is not kept over a restart", [(
         "src/storage/received/id_allocator.rs",
-        "        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);\n",
+        "        let last = clock_bound.max(seen);\n",
         "        let clock_bound = if crate::planted(15) { Stamp(0) } else { clock_bound };\n"
-        "        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);\n")]),
+        "        let last = clock_bound.max(seen);\n")]),
     (16, "a hint whose answer is lost counts as delivered", [(
         "src/cluster/hints/delivery.rs",
         "        let State::Sent(hint) = std::mem::replace",

@@ -198,7 +198,8 @@ impl Node {
         (clock, closed, start): (HybridClock, Stamp, Stamp),
     ) -> Result<Process> {
         let Starting { store, clock_bound, replied } = starting;
-        let (identity, now) = (self.identity(sim), trefoil_model::Instant(sim.now_us));
+        let identity = self.identity(sim);
+        let now = trefoil_model::Instant(sim.now_us);
         let id_allocator = MutationIdAllocator::new(self.id(), start)?;
         let mut exchange = replication::start(self, id_allocator.incarnation(), closed, &store, sim)?;
         let mut lost = lost_while_withdrawn(&self.state, &store.withdrawn(), &replied, clock_bound);

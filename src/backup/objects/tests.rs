@@ -199,7 +199,8 @@ fn what_is_written_is_read_back() {
 fn a_piece_tells_its_head_by_its_first_bytes_and_its_records_whole() {
     let records: Vec<_> = (1..=5_000).map(logged).collect();
     let chunk = LogChunk::new(head(7, 4_096, 9_096, 200), &records, bits());
-    let (key, bytes) = (chunk.head.key(), chunk.encode());
+    let key = chunk.head.key();
+    let bytes = chunk.encode();
     assert_eq!((chunk.head.records, chunk.head.stamps), (5_000, Some((Stamp(101), Stamp(5_100)))));
     assert_eq!(chunk.head.names.values().map(ReceivedSet::count).sum::<u64>(), 5_000);
     let Err(needed) = LogChunkHead::read(&key, &bytes.slice(..100)).unwrap() else { panic!("100 bytes are enough?") };

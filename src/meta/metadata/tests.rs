@@ -431,7 +431,8 @@ fn what_a_node_withdraws_gets_the_next_number_once() {
 #[test]
 fn names_tell_again_once_all_replicas_were_compared() {
     let state = with_table();
-    let (keyspace, vnode) = (state.schema().keyspace_named("ks").unwrap().id, Vnode(0));
+    let keyspace = state.schema().keyspace_named("ks").unwrap().id;
+    let vnode = Vnode(0);
     let owner = state.ring.nodes().find(|node| state.ring.owns(node.id, vnode)).unwrap().id;
     let lose = |state: &ClusterState, placement| {
         apply(state, at(10), &Entry::Withdrawn { node: owner, vnodes: [(vnode, placement)].into() }).0

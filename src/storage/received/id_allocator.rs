@@ -62,11 +62,11 @@ pub enum Tick {
 pub struct ClockAhead(pub i64);
 
 impl HybridClock {
-    /// Creates the clock of a new incarnation. It starts above both `ceiling`, the clock bound found on disk
+    /// Creates the clock of a new incarnation. It starts above both `clock_bound`, as found on disk
     /// (`Stamp(0)` if none was ever written), and `seen`, the highest timestamp in the node's data.
     pub fn new(clock_bound: Stamp, seen: Stamp) -> HybridClock {
-        let (last, step_us) = (clock_bound.max(seen), CLOCK_BOUND_STEP_US);
-        HybridClock { last, clock_bound, step_us, closed_behind_us: CLOSED_BEHIND_US }
+        let last = clock_bound.max(seen);
+        HybridClock { last, clock_bound, step_us: CLOCK_BOUND_STEP_US, closed_behind_us: CLOSED_BEHIND_US }
     }
 
     /// Sets how far the closed timestamp trails the clock, in microseconds.

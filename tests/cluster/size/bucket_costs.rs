@@ -146,7 +146,8 @@ impl History {
     /// Chunk n ends with the n-th hour, and has one write from the middle of that hour.
     fn chunk(&self, node: NodeId, number: u64) -> LogChunk {
         let reported = Stamp(START_US + number as i64 * HOUR_US);
-        let (at_us, to) = (reported.0 - HOUR_US / 2, position(number + 1));
+        let at_us = reported.0 - HOUR_US / 2;
+        let to = position(number + 1);
         let kind = RecordKind::Named(MutationId { origin: NodeId(1), incarnation: 1, sequence: number });
         let record =
             CheckedRecord::encode(kind, self.table.keyspace, Stamp(at_us), &insert(&self.table, 0, 0..1, at_us));

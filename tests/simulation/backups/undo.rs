@@ -138,7 +138,8 @@ impl Undo<'_> {
             let mut mutation = Mutation::new(table, sim.shape.schema.partition(partition).clone());
             mutation.deletion = Some(Deletion { timestamp: Timestamp(i64::MAX / 2), ldt_s: 1 });
             let name = MutationId { origin: node_id(0), incarnation: 1, sequence };
-            let (keyspace, stamp) = (self.state.schema().table(table).unwrap().keyspace, Stamp(self.point.at.0 + 1));
+            let keyspace = self.state.schema().table(table).unwrap().keyspace;
+            let stamp = Stamp(self.point.at.0 + 1);
             let (record, mut ends) =
                 (CheckedRecord::encode(RecordKind::Named(name), keyspace, stamp, &mutation), vec![]);
             store.append(std::slice::from_ref(&record), &mut ends).unwrap();

@@ -80,7 +80,8 @@ fn start(world: &mut World, key: &str, spec: RepairSpec) -> Result<Applied, Reas
 
 #[test]
 fn starts_are_idempotent_checked_and_bounded() {
-    let (mut world, audit) = (World::new(1, Level::RELEASED), spec(RepairMode::Audit));
+    let mut world = World::new(1, Level::RELEASED);
+    let audit = spec(RepairMode::Audit);
     assert_eq!(start(&mut world, "key", audit.clone()), Ok(Applied::Changed));
     assert_eq!(start(&mut world, "key", audit.clone()), Ok(Applied::AlreadySo));
     assert_eq!(start(&mut world, "key", spec(RepairMode::Reconcile)), Err(Reason::Exists));

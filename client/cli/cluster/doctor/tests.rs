@@ -75,7 +75,8 @@ fn faults_of_the_cluster_are_found() {
     silent.metadata_leader = 0;
     assert_eq!(judged(&silent), [("state", "node 1".to_owned(), Failed), ("metadata", "cluster".to_owned(), Failed)]);
 
-    let (mut mixed, unfinished) = (healthy(), StatusResponse { level: 6, ..healthy() });
+    let mut mixed = healthy();
+    let unfinished = StatusResponse { level: 6, ..healthy() };
     mixed.nodes[0].report.as_mut().unwrap().level_max = 6;
     for status in [mixed, unfinished] {
         assert_eq!(judged(&status), [("versions", "cluster".to_owned(), Warning)]);

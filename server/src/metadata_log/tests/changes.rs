@@ -72,7 +72,8 @@ async fn settle(nodes: &Nodes, running: &[u32], voters: &[u32]) {
     let began = tokio::time::Instant::now();
     while !logs.iter().all(is_settled) {
         let describe = |log: &Arc<RaftLog>| {
-            let (state, raft) = (log.state(), log.raft().map(|raft| raft.metrics().borrow_watched().to_string()));
+            let state = log.state();
+            let raft = log.raft().map(|raft| raft.metrics().borrow_watched().to_string());
             let (plan, own) =
                 (state.topology().plan().map(|plan| plan.id), state.ring().node(log.me()).map(|node| node.state));
             let (me, epoch, waits) = (log.me(), state.epoch(), log.recovery());

@@ -98,7 +98,8 @@ fn staged_tables_and_those_under_an_undo_are_not_sampled() {
     let sampled = |history: &History| -> Vec<TableId> {
         plan(history, &DrillLedger::default(), 1 << 30).samples.iter().map(|sample| sample.table).collect()
     };
-    let (id, live) = (Uuid::from_u128(7), history.state.schema().table(TABLE).unwrap().clone());
+    let id = Uuid::from_u128(7);
+    let live = history.state.schema().table(TABLE).unwrap().clone();
     let tables = vec![RewoundTable {
         keyspace: live.keyspace,
         keyspace_name: "ks".to_owned(),

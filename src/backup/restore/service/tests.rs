@@ -103,7 +103,8 @@ fn later(entries: &[Entry]) -> ClusterState {
 fn plan(here: &ClusterState, tables: &[(&str, &str)]) -> (Entry, ServiceChanges, ServiceChanges) {
     let source = source();
     let restored = tables.iter().zip(100..).map(|((old, new), id)| {
-        let (id, old) = (TableId(Uuid::from_u128(id)), Table::clone(source.schema().table_named("ks", old).unwrap()));
+        let id = TableId(Uuid::from_u128(id));
+        let old = Table::clone(source.schema().table_named("ks", old).unwrap());
         let table = Table { id, keyspace: KeyspaceId(0), name: (*new).to_owned(), ..old };
         RestoredTable { keyspace: "ks".into(), table, next_column: 2 }
     });

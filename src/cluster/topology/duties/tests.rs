@@ -236,7 +236,8 @@ fn joint_with_a_missing_mutation() -> (ClusterState, Node, MutationId) {
     new.fill();
     old.follow(&joint);
     new.follow(&joint);
-    let (name, mut set) = (MutationId { origin: new.id, incarnation: 1, sequence: 1 }, ReceivedSet::default());
+    let name = MutationId { origin: new.id, incarnation: 1, sequence: 1 };
+    let mut set = ReceivedSet::default();
     set.add(name);
     new.exchange.own_changed(SLICE, &set, NOW);
     new.report(100, &mut old);

@@ -42,7 +42,8 @@ fn handing_over() -> Goal {
 }
 
 fn only_on_node_1(world: &World) -> Vec<Vnode> {
-    let (ring, keyspace) = (world.state.ring(), world.state.schema().keyspace(ONE).unwrap());
+    let ring = world.state.ring();
+    let keyspace = world.state.schema().keyspace(ONE).unwrap();
     let vnodes: Vec<_> = ring.vnodes().filter(|it| ring.old_replicas_of(keyspace, *it).contains(NodeId(1))).collect();
     assert!(!vnodes.is_empty() && vnodes.len() < VNODES);
     vnodes

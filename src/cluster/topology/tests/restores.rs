@@ -34,7 +34,8 @@ fn world() -> World {
 }
 
 fn holders(world: &World) -> Vec<BTreeSet<NodeId>> {
-    let (ring, keyspace) = (world.state.ring(), world.state.schema().keyspace(KeyspaceId(1)).unwrap());
+    let ring = world.state.ring();
+    let keyspace = world.state.schema().keyspace(KeyspaceId(1)).unwrap();
     ring.vnodes()
         .map(|vnode| ring.holders_of(keyspace, vnode).replicas.nodes.iter().map(|it| it.node).collect())
         .collect()

@@ -60,7 +60,8 @@ proptest! {
         let state = entries.iter().fold(cluster(), |state, entry| apply(&state, state.epoch(), entry).0);
         prop_assert_eq!(&ClusterState::decode(state.encode().into()).unwrap(), &state);
         for (name, _) in state.roles().iter() {
-            let (rights, roles) = (state.roles().rights(name).unwrap(), inherited(&state, name));
+            let rights = state.roles().rights(name).unwrap();
+            let roles = inherited(&state, name);
             prop_assert!(rights.roles().map(|(name, _)| name).eq(roles.iter().copied()));
             prop_assert!(ROLES.iter().all(|other| rights.inherits(other) == roles.contains(other)));
             let held: Vec<Permit> = roles.iter().flat_map(|role| state.roles().get(role).unwrap().permits()).collect();

@@ -197,7 +197,8 @@ fn damaged_rewinds_are_refused_or_harmless() {
 
 /// Checks `ks.a` of `then` against that of `now`.
 fn compare(then: &ClusterState, now: &ClusterState) -> std::result::Result<Vec<String>, Refusal> {
-    let (source, live) = (then.schema().table_named("ks", "a").unwrap(), now.schema().table_named("ks", "a").unwrap());
+    let source = then.schema().table_named("ks", "a").unwrap();
+    let live = now.schema().table_named("ks", "a").unwrap();
     now.check_rewound_columns((source, then), live, source.id == live.id).map(|(notes, _)| notes)
 }
 

@@ -85,7 +85,8 @@ fn a_scan_offers_the_rows_of_a_block_as_they_are() {
     node.write(&mutation);
     node.flush();
     let view = node.store.memory.tables.load()[&TABLE].view();
-    let (range, slices) = (trefoil_model::ScanRange::default(), [Slice::all()]);
+    let range = trefoil_model::ScanRange::default();
+    let slices = [Slice::all()];
     let mut files = ScanFiles::new(&view.files, &range, &slices, Direction::Forward, Access::Disk);
     let mut merge = trefoil_model::Merge::new(Vec::<crate::sstable::FragmentStream>::new(), Direction::Forward);
     let (mut fragments, mut offered) = (0, 0);

@@ -50,7 +50,8 @@ fn classes_are_shown_as_they_were_last_given() {
     assert_eq!(shown(&world, "compression"), format!("chunk_length_in_kb: 16, {PACKAGE}.io.compress.SnappyCompressor"));
 
     // `trefoil schema show` keeps to Trefoil's own terms.
-    let (state, keyspace) = (&world.state, world.state.schema().keyspace_named("ks").unwrap());
+    let state = &world.state;
+    let keyspace = world.state.schema().keyspace_named("ks").unwrap();
     let (inert, tables) =
         (state.schema().keyspace_options(keyspace.id).unwrap(), state.schema().tables().map(|table| &**table));
     let own = trefoil_meta::cql::describe(keyspace, inert, [], tables);
