@@ -56,7 +56,6 @@ def launch(
     with tempfile.TemporaryDirectory() as scratch:
         directory = directory or Path(scratch, "dev")
         output = Path(scratch, "dev.out")
-        # The benchmark also starts releases, which know only this name of --exit-with-stdin.
         command = [binaries / "trefoild", "dev", "--exit-with-stdin", *words]
         if "--temporary" not in words:
             command += ["--dir", directory]
