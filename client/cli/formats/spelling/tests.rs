@@ -194,8 +194,9 @@ fn a_value_that_contradicts_an_option_puts_the_earlier_ones_in_doubt() {
         (Type::Int, "--decimal-mark point", "1.5", false),
         (Type::Double, "--decimal-mark point", "1,2,3", false),
     ] {
-        let reason = read(&spelling(arguments), field, &ty).unwrap_err();
-        assert_eq!(crate::terminal::fault::needs_restart(&reason), is_contradiction, "{field}: {reason}");
+        let spelling = spelling(arguments);
+        let fault = spelling.watching(|| spelling.field(field, &ty).map_err(Fault::new)).unwrap_err();
+        assert_eq!(fault.needs_restart, is_contradiction, "{field}: {fault}");
     }
 }
 
