@@ -118,7 +118,11 @@ pub(super) async fn wait(client: &Client, global: &Global, mut status: RingStatu
     // A closed pipe must not hide a failure.
     let shown = match &awaited {
         Awaited::Change { plan: None, retired } if !global.json => {
-            output::line(&format!("finished; retired {}", output::nodes(retired)))
+            // After a forced recovery, a region's nodes are lost already.
+            match retired.is_empty() {
+                true => output::line("finished"),
+                false => output::line(&format!("finished; retired {}", output::nodes(retired))),
+            }
         }
         _ => report::show(global, &status),
     };
