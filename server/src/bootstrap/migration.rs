@@ -35,6 +35,10 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// What an operator can do while the metadata log has no leader.
+const NO_LEADER_ADVICE: &str = "start a majority of the voters with this build, and read the logs of those that run; \
+                                if most are lost, see `trefoild recover --help`";
+
 impl BootstrapHandler {
     /// Fails if the cluster still runs below [`Level::RELEASED`], which is when an older build answers and no node has
     /// a state at that level. It only reads, here and on the other nodes.
@@ -100,7 +104,7 @@ impl BootstrapHandler {
             } else {
                 // This starts a fetch if another node has a later state.
                 log.furthest(ANSWER_TIMEOUT).await;
-                Some(log.recovery().unwrap_or_else(|| "start the other nodes with this build".to_owned()))
+                Some(log.recovery().unwrap_or_else(|| NO_LEADER_ADVICE.to_owned()))
             };
 
             if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != reported) {

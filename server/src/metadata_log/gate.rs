@@ -177,7 +177,8 @@ async fn probe_others(log: &RaftLog, voters: &Voters) -> BTreeMap<NodeId, Answer
 
 fn waiting_for(recovery: &Recoveries, permit: &Permit) -> Option<String> {
     if permit.follows {
-        return (!permit.is_final).then(|| "a leader has sent it the missing entries".to_owned());
+        let event = "a leader has sent it the missing entries, which needs a majority of the voters";
+        return (!permit.is_final).then(|| event.to_owned());
     }
     let silent: Vec<String> = recovery.silent().iter().map(|voter| format!("node {}", voter.0)).collect();
     Some(format!(
