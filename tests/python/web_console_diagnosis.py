@@ -341,13 +341,13 @@ def a_silent_region_is_named(page, cluster):
 def differing_settings_come_first(page, cluster):
     """Node 2 is dead, and returns with other settings."""
     file = cluster.directory / "dev/node-2/node.toml"
-    changed = file.read_text().replace('prefix = ""', 'prefix = "other"')
+    changed = file.read_text().replace("give_up_s = 86400", "give_up_s = 80000")
     file.write_text(changed.replace("every_days = 30", "every_days = 7"))
     trefoil(cluster, "chaos", "heal", "--dir", cluster.directory / "dev")
     until("node 2 answers", lambda: not json.loads(trefoil(cluster, "settings", "--json"))["missing"])
     view = open_view(page, "Settings")
-    expect(view.locator(".notice.bad")).to_contain_text("backup.prefix is unset on node 1 and other")
-    expect(rows(view).nth(0)).to_contain_text("backup.prefixmust agree")
+    expect(view.locator(".notice.bad")).to_contain_text("backup.give_up_s is 86400 on node 1 and 80000")
+    expect(rows(view).nth(0)).to_contain_text("backup.give_up_smust agree")
     expect(rows(view).nth(1)).to_contain_text("scrub.every_daysdiffers30filenode 1 (us/a)7filenode 2 (eu/a)")
     expect(rows(view).nth(2)).to_contain_text("log.slow_mschanged live123clusterall 2 nodes")
     look(page, "settings")
