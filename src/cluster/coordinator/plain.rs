@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil_model::codec::entry::view::{EntryView, EntryViews};
 use trefoil_model::codec::row::select::decode_selected;
-use trefoil_model::codec::row::view::{Part, RowView};
+use trefoil_model::codec::row::view::{KindView, Part, RowView};
 use trefoil_model::codec::row::{self, inserted};
 use trefoil_model::{
     Bound, ClusteringKey, ColumnId, Page, PagePosition, PartitionKey, ReadCommand, Result, Row, RowPosition, Target,
@@ -44,6 +44,7 @@ pub(super) struct Totals {
     pub(super) skipped: u64,
     /// Whether tombstones follow the last visible row.
     pub(super) has_tail: bool,
+    /// Whether a collection or a counter has a deletion, which does not count as a tombstone.
     has_column_deletion: bool,
 }
 
@@ -239,6 +240,7 @@ impl Totals {
         for part in parts {
             let needed = match part.ok()? {
                 Part::Cell(cell) | Part::Element(_, cell) if cell.is_live_at(now_s) => {
+                    self.has_column_deletion |= matches!(cell.kind, KindView::Counter(_)) && cell.deletion().is_some();
                     (!std::mem::replace(&mut is_visible, true)).then_some(cell.column)
                 }
                 Part::Cell(cell) => {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use trefoil_model::{ColumnId, LiveColumns, Mutation, Page, ReadCommand, Row, Timestamp};
+use trefoil_model::{
+    Cell, CellKind, ColumnId, Counter, LiveColumns, Mutation, NodeId, Page, ReadCommand, Row, Shard, Timestamp,
+};
 
 use super::cluster::whole_table;
 use super::replica::{PARTITIONS, Replica};
@@ -64,6 +66,22 @@ proptest! {
         }
         prop_assert_eq!(assembler.into_rows(), decoded);
     }
+}
+
+#[test]
+fn the_digest_ignores_an_old_deletion_of_a_counter_that_counts_again() {
+    let write = |cell| rows(0, [(1, Row { cells: [(ColumnId(5), cell)].into_iter().collect(), ..Row::default() })]);
+    let shard = Shard { node: NodeId(1), incarnation: 0, born: Some(Timestamp(14)), clock: 1, value: 7 };
+    let increment = write(Counter::new(shard).into_cell(Timestamp(15)));
+    let deletion = write(Cell { timestamp: Timestamp(3), kind: CellKind::Tombstone { ldt_s: 90 } });
+
+    let command = whole_table();
+    let purged = page_of(std::slice::from_ref(&increment), &command);
+    let page = page_of(&[deletion, increment], &command);
+    let unseen = Unseen { now_s: command.now_s, below: Some(Timestamp(100)) };
+    let plain = PlainRows::check(&page, &command).unwrap();
+    assert_ne!(page.entries, purged.entries);
+    assert_eq!(plain.digest(&page, unseen).unwrap(), digest(&purged, unseen).unwrap());
 }
 
 #[test]
