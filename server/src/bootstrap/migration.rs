@@ -37,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// What an operator can do while the metadata log has no leader.
 const NO_LEADER_ADVICE: &str = "start a majority of the voters with this build, and read the logs of those that run; \
-                                if most are lost, see `trefoild recover --help`";
+                                if most are lost, begin a forced recovery with `trefoild recover inspect`";
 
 impl BootstrapHandler {
     /// Fails if the cluster still runs below [`Level::RELEASED`], which is when an older build answers and no node has
