@@ -124,18 +124,23 @@ impl Site {
                 log.directory_checked(false, false);
                 *self.log.lock() = Some(Arc::clone(log));
             }
-            Err(_) => drop(self.net.desks.lock().remove(&self.config.peer_address)),
+            Err(_) => self.end_process().await,
         }
         entered
     }
 
-    /// Stops the node and takes its power away.
-    pub async fn crash(&self, seed: u64) {
-        self.net.desks.lock().remove(&self.config.peer_address);
-        let log = self.log.lock().take();
+    /// Also ends the log of a start that has failed or was cancelled, which would go on voting in this node's name.
+    async fn end_process(&self) {
+        let handler = self.net.desks.lock().remove(&self.config.peer_address);
+        let log = self.log.lock().take().or_else(|| handler?.log().cloned());
         if let Some(log) = log {
             log.shutdown().await;
         }
+    }
+
+    /// Stops the node and takes its power away.
+    pub async fn crash(&self, seed: u64) {
+        self.end_process().await;
         self.vfs.crash(seed);
     }
 
