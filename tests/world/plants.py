@@ -251,7 +251,7 @@ PLANTS = [
           MARK_LOST_PEER, refuse_writes("trefoil_storage::marked_within(15)")),
     fault(38, "plain writes fail while vnodes move", refuse_writes("self.node.state.topology().plan().is_some()")),
     fault(39, "a healthy cluster refuses the timestamps of drivers as too old",
-          refuse_writes("request.default_timestamp.is_some()", 'Invalid(super::failure::Invalid::new("too old"))')),
+          refuse_writes("request.default_timestamp.is_some()", 'Invalid(trefoil_model::Invalid::new("too old"))')),
     fault(40, "the CQL port closes every connection",
           ("server/src/api/cql/mod.rs", "let served = connection::serve(", "if PLANTED { continue; } @")),
     fault(41, "a table refuses writes for 15 s after its load",
@@ -270,7 +270,8 @@ PLANTS = [
     fault(46, "a node that has seen an old level refuses loads after the upgrade",
           before_writes("if self.node.state.level() < trefoil_meta::metadata::Level::NEWEST "
                         "{ trefoil_storage::mark(); }"),
-          refuse_loads("trefoil_storage::marked_within(u64::MAX) && self.cluster.state().level() == Level::NEWEST",
+          refuse_loads("trefoil_storage::marked_within(u64::MAX) "
+                       "&& self.cluster.state().level() == trefoil_meta::metadata::Level::NEWEST",
                        "FailedPrecondition", "run `trefoil upgrade finish`")),
     fault(47, "a refusal does not name the damaged object",
           ("src/s3/repository/past/damage.rs", "let named: Vec<String> = affected.keys()",
